@@ -15,13 +15,15 @@ use std::{
         },
     },
     path::Path,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use rustix::{
     fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags},
     io::Errno,
 };
+
+use crate::clock::since_epoch;
 
 /// How names of files that are being written begin. No user's file is called so: the kubelet does the same. They end in nothing that
 /// programs look for which read all files of a kind.
@@ -241,7 +243,7 @@ impl Directory {
 
     /// By name and age.
     fn clear_where(&self, is_abandoned: impl Fn(&[u8], Duration) -> bool) -> io::Result<()> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = since_epoch();
         for entry in Dir::read_from(&self.0)? {
             let entry = entry?;
             let name = entry.file_name();

@@ -9,6 +9,7 @@ mod backoff;
 pub mod balance;
 pub mod cache;
 mod captured;
+mod clock;
 pub mod command;
 pub mod config;
 pub mod credentials;

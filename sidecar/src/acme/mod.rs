@@ -42,10 +42,11 @@ use tokio::{
 use transport::Transport;
 
 use crate::{
+    clock::now,
     config::Checked,
     dns::Lookup,
     http::HttpChallenge,
-    net::tls::{IssuedCertificate, Store, now},
+    net::tls::{IssuedCertificate, Store},
     problem::Problem,
     watched_file::{self, digest},
 };

@@ -15,8 +15,9 @@ use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use serde::de::DeserializeOwned;
 
 use crate::{
+    clock::now,
     dns::Lookup,
-    net::tls::{Client, now},
+    net::tls::Client,
     remote::{Remote, RemoteError, RequestSpec},
 };
 

@@ -23,8 +23,9 @@ use super::{
     listed::{Listed, ListedPiece},
     metrics::Evicted,
     store::{Store, TURN},
-    touched::{LONGEST_NOTE, NOTES, now},
+    touched::{LONGEST_NOTE, NOTES},
 };
+use crate::clock::now;
 
 /// In percent of the capacity: what is more has to go.
 const HIGH: u64 = 90;

@@ -16,8 +16,8 @@ use super::{
     extents::{Extent, Extents, PIECE, PieceName, PiecePart},
     index::{Change, Index, ObjectVersion},
     sharing::{Follower, SharedBody},
-    touched::now,
 };
+use crate::clock::now;
 
 /// One version of an object. Clones of its pieces are shared by all heads that it has had.
 #[derive(Debug)]

@@ -20,8 +20,8 @@ use super::{
     index::{GRACE, Index},
     object::Object,
     store::Store,
-    touched::now,
 };
+use crate::clock::now;
 
 /// Pieces that come one after the other are written down together.
 const TOGETHER: Duration = Duration::from_secs(1);

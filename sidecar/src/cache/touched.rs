@@ -3,12 +3,13 @@
 use std::{
     collections::HashSet,
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use tokio::time::{Instant, sleep_until};
 
 use super::{Key, bucket::Condition, store::Store};
+use crate::clock::now;
 
 /// What the names of notes begin with.
 pub(super) const NOTES: &str = "touched/";
@@ -58,10 +59,4 @@ impl Touched {
             tracing::debug!("which cached responses were read could not be noted: {error}");
         }
     }
-}
-
-/// In seconds since 1970.
-pub(super) fn now() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }

@@ -28,8 +28,9 @@ use tokio::{
 };
 
 use crate::{
+    clock::now,
     dns::Lookup,
-    net::tls::{IdentityFiles, WorkloadIdentity, now},
+    net::tls::{IdentityFiles, WorkloadIdentity},
     problem::Problem,
     watched_file::StableReader,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::time::Instant;
 
-use crate::net::tls::{OwnCertificate, now};
+use crate::{clock::now, net::tls::OwnCertificate};
 
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// Without an identity listeners refuse, so clients wait for the certificate.

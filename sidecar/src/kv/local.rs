@@ -4,7 +4,7 @@ use std::{
     cell::{Cell, RefCell, RefMut},
     path::Path,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use ::kv::{Node, Now, Settings};
@@ -23,6 +23,7 @@ use super::{
     status::Status,
     watchers::{Watcher, Watchers},
 };
+use crate::clock::since_epoch;
 
 pub(super) struct Local {
     node: RefCell<Node>,
@@ -199,6 +200,6 @@ impl Local {
 }
 
 fn now(start: Instant) -> Now {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let wall = since_epoch();
     Now { wall: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX), monotonic: start.elapsed() }
 }

@@ -6,7 +6,7 @@ use std::{
         Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use ::kv::Counters;
@@ -21,7 +21,10 @@ use prometheus_client::{
 use tokio::time::Instant;
 
 use super::status::Status;
-use crate::telemetry::series::{self, Value};
+use crate::{
+    clock::since_epoch,
+    telemetry::series::{self, Value},
+};
 
 /// How long a store may reach no peer before that is logged: a rollout takes moments.
 const LONGEST_ALONE: Duration = Duration::from_secs(60);
@@ -84,8 +87,7 @@ impl Stats {
 
     /// A snapshot is in its place.
     pub(super) fn saved(&self) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.saved.store(now.as_secs(), Ordering::Relaxed);
+        self.saved.store(since_epoch().as_secs(), Ordering::Relaxed);
     }
 
     pub(super) fn not_saved(&self) {

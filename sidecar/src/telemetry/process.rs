@@ -1,9 +1,6 @@
 //! Memory, descriptors and CPU time of this process, read from /proc at each scrape.
 
-use std::{
-    fmt, fs,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{fmt, fs, time::Duration};
 
 use crds::metrics::Metric;
 use prometheus_client::{
@@ -12,6 +9,8 @@ use prometheus_client::{
     metrics::{counter::ConstCounter, gauge::ConstGauge},
     registry::Registry,
 };
+
+use crate::clock::since_epoch;
 
 /// Ticks of `/proc/self/stat` in a second: fixed by the kernel's interface, whatever its own clock.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -45,7 +44,7 @@ crds::metrics! {
 }
 
 pub fn register(registry: &mut Registry) {
-    let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    let started = since_epoch();
     registry.register_collector(Box::new(Process { started }));
 }
 

@@ -7,11 +7,8 @@ use std::sync::{
 
 use arc_swap::ArcSwap;
 
-use super::{
-    material::{Contents, Paths},
-    workload::now,
-};
-use crate::{problem::Problem, watched_file::StableReader};
+use super::material::{Contents, Paths};
+use crate::{clock::now, problem::Problem, watched_file::StableReader};
 
 /// The value of now. Connections read it; one task refreshes it.
 pub(super) struct Current<T> {

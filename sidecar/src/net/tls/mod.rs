@@ -39,7 +39,6 @@ use rustls::{CipherSuite, SupportedCipherSuite, crypto::CryptoProvider};
 pub use server::Server;
 pub(crate) use store::DESCRIPTORS;
 pub use store::Store;
-pub(crate) use workload::now;
 pub use workload::{Credentials, IdentityFiles, MutualTls, OwnCertificate, Trusted, WorkloadIdentity};
 
 /// The one provider of cryptography.

@@ -13,11 +13,7 @@ mod stats;
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzzing;
 
-use std::{
-    rc::Rc,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{rc::Rc, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 pub(in crate::http) use cache::{Tokens, UsedKeys};
@@ -32,7 +28,7 @@ use self::{
     source::Source,
 };
 use super::{Admitted, claims::Claims, rules::Rules};
-use crate::{http::message::RequestHead, problem::Problem, watched_file::digest};
+use crate::{clock::since_epoch, http::message::RequestHead, problem::Problem, watched_file::digest};
 
 /// Longest token that is looked at.
 const LONGEST: usize = 16 * 1024;
@@ -276,5 +272,5 @@ fn algorithm_of(algorithm: JwtAlgorithm) -> Algorithm {
 
 /// Seconds since 1970.
 pub(super) fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    since_epoch().as_secs()
 }

@@ -1,12 +1,12 @@
 //! A login that is under way, as the browser keeps it until the issuer sends it back. Pure but for the clock and random bytes.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
+
+use crate::clock::since_epoch;
 
 /// Seconds that a login may take.
 pub(super) const LONGEST: u64 = 15 * 60;
@@ -66,8 +66,7 @@ pub(super) fn id(state: &str) -> &str {
 
 /// Microseconds since 1970.
 pub(super) fn now() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_micros()).unwrap_or(u64::MAX)
+    u64::try_from(since_epoch().as_micros()).unwrap_or(u64::MAX)
 }
 
 fn random() -> Option<String> {

@@ -7,7 +7,6 @@ mod mutual;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use crds::config::KeyPairFiles;
@@ -21,7 +20,7 @@ use super::{
     Identity, PROVIDER,
     material::{Contents, KeyPair, Named, PairPaths, Paths},
 };
-use crate::problem::Problem;
+use crate::{clock::now, problem::Problem};
 
 /// The sidecar's current certificate, and the CAs by which it authenticates others. Clones share.
 #[derive(Debug, Clone, Default)]
@@ -143,12 +142,6 @@ fn account(certificate: &CertificateDer<'_>) -> Option<(String, String, String)>
         }
         _ => None,
     }
-}
-
-/// By the wall clock, in seconds since 1970.
-pub(crate) fn now() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }
 
 fn issued(certificate: &CertificateDer<'_>) -> Option<i64> {
