@@ -14,7 +14,7 @@ use super::{
     extents::PieceName,
     metrics::Evicted,
     saver::{EVICTED_WITHIN, Saver},
-    store::Store,
+    store::{AT_A_TIME, Store},
 };
 use crate::backoff::Backoff;
 
@@ -22,8 +22,6 @@ use crate::backoff::Backoff;
 const MOST_WAITING: usize = 16 * 1024;
 /// Of these, the ones that are tried again after the store has refused them.
 const MOST_REFUSED: usize = 64;
-/// Requests at a time.
-pub(super) const AT_A_TIME: usize = 8;
 
 #[derive(Debug, Clone, Copy)]
 enum Eviction {

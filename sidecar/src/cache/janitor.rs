@@ -17,12 +17,11 @@ use super::{
     StoreError,
     ages::{Ages, LastRead},
     bucket::{Bucket, Condition},
-    evictions::AT_A_TIME,
     extents::PieceName,
     index::GRACE,
     listed::{Listed, ListedPiece},
     metrics::Evicted,
-    store::{Store, TURN},
+    store::{AT_A_TIME, Store, TURN},
     touched::{LONGEST_NOTE, NOTES},
 };
 use crate::clock::now;

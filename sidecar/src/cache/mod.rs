@@ -14,6 +14,7 @@ mod error;
 mod evictions;
 mod extents;
 mod fill;
+mod fills;
 mod format;
 mod index;
 mod janitor;
@@ -23,6 +24,7 @@ mod metrics;
 mod object;
 mod read;
 mod saver;
+mod shared_body;
 mod sharing;
 mod store;
 mod touched;
@@ -41,7 +43,7 @@ pub(crate) use self::index::fuzzing;
 use self::{
     breaker::Breaker,
     evictions::Evictions,
-    fill::Fills,
+    fills::Fills,
     janitor::Janitor,
     keys::Keys,
     read::{ReadLimits, Reader},

@@ -15,7 +15,7 @@ use super::{
     Key,
     extents::{Extent, Extents, PIECE, PieceName, PiecePart},
     index::{Change, Index, ObjectVersion},
-    sharing::{Follower, SharedBody},
+    shared_body::{Follower, SharedBody},
 };
 use crate::clock::now;
 

@@ -27,7 +27,7 @@ use super::{
     extents::PiecePart,
     format::{Seal, blocks, place},
     object::{Object, Source},
-    sharing::{SharedBody, WaitBudget},
+    shared_body::{SharedBody, WaitBudget},
     store::Store,
     touched::Touched,
 };

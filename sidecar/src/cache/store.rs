@@ -18,7 +18,6 @@ use super::{
     Key, Metrics, StoreError,
     breaker::Breaker,
     bucket::{Bucket, Condition, Object as Stored},
-    evictions::AT_A_TIME,
     keys::Keys,
     listed::Listed,
     metrics::{self, Evicted, Stats},
@@ -33,6 +32,9 @@ use crate::{
 pub(super) const TURN: &str = "turn";
 /// Written to find out whether anything can be written.
 pub(super) const PROBE: &str = "probe";
+
+/// Requests that delete at a time.
+pub(super) const AT_A_TIME: usize = 8;
 
 pub(super) struct Store {
     settings: Cache,

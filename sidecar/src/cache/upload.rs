@@ -20,7 +20,7 @@ use super::{
     Look, StoreError,
     blocks::Block,
     extents::Extent,
-    fill::Fills,
+    fills::Fills,
     format::{BLOCK, Seal, sealed_length},
     metrics::Abandoned,
     object::{Claim, Object},
