@@ -19,7 +19,7 @@ use super::{
     journal::Journal,
     kept_clock::KeptClock,
     metrics::Stats,
-    snapshot,
+    restore,
     status::Status,
     watchers::{Watcher, Watchers},
 };
@@ -53,7 +53,7 @@ impl Local {
     ) -> Self {
         let start = Instant::now();
         let mut node = match directory {
-            Some(directory) => snapshot::restore(directory, &settings, now(start)),
+            Some(directory) => restore::restore(directory, &settings, now(start)),
             None => Node::new(settings.clone(), now(start)),
         };
         node.resume_after(kept_clock.bound());
@@ -99,7 +99,7 @@ impl Local {
     pub(super) async fn renew(&self, settings: Settings, directory: Option<&Directory>) {
         let now = self.now();
         let renewed = if self.settings.borrow().group == settings.group {
-            let copy = snapshot::copy(&self.node(), settings.clone(), now);
+            let copy = restore::copy(&self.node(), settings.clone(), now);
             copy.map(|mut node| {
                 node.resume_after(self.kept_clock.bound());
                 node
@@ -111,13 +111,13 @@ impl Local {
                 self.settings.replace(settings);
                 return;
             };
-            let read = snapshot::exchange(former, settings.clone(), now, directory).await;
+            let read = restore::exchange(former, settings.clone(), now, directory).await;
             // It fails only as the process ends.
             let Ok(mut node) = read else { return };
             // Above all that clients were given meanwhile, and with what they wrote.
             let meanwhile = self.node();
             node.resume_after(self.kept_clock.bound().max(meanwhile.clock(self.now()).milliseconds() + 1));
-            snapshot::add(&mut node, &meanwhile, self.now()).map(|()| node)
+            restore::add(&mut node, &meanwhile, self.now()).map(|()| node)
         };
         match renewed {
             Ok(node) => {

@@ -14,6 +14,7 @@ mod log_limiter;
 mod logins;
 mod metrics;
 mod peers;
+mod restore;
 mod saving;
 mod service;
 mod settings;
