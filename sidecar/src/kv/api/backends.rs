@@ -16,9 +16,8 @@ use tokio::time::Instant;
 use super::{
     Api, Handled,
     later::Later,
-    map::{ParameterError, timeout},
     reply::{JSON, Reply},
-    target::Target,
+    target::{ParameterError, Target, timeout},
 };
 use crate::{
     balance::{BackendList, State},

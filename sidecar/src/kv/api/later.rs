@@ -1,18 +1,8 @@
 //! Responses that wait: until peers have a write, or until something changes.
 
-use std::rc::Rc;
-
 use ::kv::Version;
 use http::StatusCode;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
-
-use super::{
-    Api,
-    backends::{LOOK, write_backends},
-    listing::write_changes,
-    map::write_value,
-    reply::Reply,
-};
+use tokio::time::Instant;
 
 /// What is waited for. At `until` the response is sent in any case.
 pub(super) enum Later {
@@ -25,65 +15,4 @@ pub(super) enum Later {
     Changes { since: u64, prefix: String, until: Instant },
     /// Other backends than those of this tag; of one listener, or of all.
     Backends { listener: Option<String>, known: String, until: Instant },
-}
-
-impl Later {
-    pub(super) async fn respond(self, api: &Rc<Api>, mut reply: Reply<'_>) {
-        let local = &api.local;
-        match self {
-            Self::Holders { version, wanted, status, until } => {
-                let enough = local.until(|node| (node.holders(version) >= wanted).then_some(()));
-                reply.version = Some(version);
-                if in_time(api, until, enough).await {
-                    return reply.empty(status);
-                }
-                let have = local.node().holders(version);
-                let text = format!(
-                    "written, and {have} of {wanted} peers have it so far; the others get it as soon as they can be reached"
-                );
-                reply.say(StatusCode::ACCEPTED, text);
-            }
-            Self::Value { key, known, until } => {
-                let other = local.until_changed(&key, |node| {
-                    let version = node.get(key.as_bytes()).map(|value| value.version);
-                    (version != known && (known.is_none() || node.readiness().is_ready())).then_some(())
-                });
-                if in_time(api, until, other).await || known.is_none() {
-                    return write_value(local.node().get(key.as_bytes()), &mut reply);
-                }
-                reply.version = known;
-                reply.empty(StatusCode::NOT_MODIFIED);
-            }
-            Self::Backends { listener, known, until } => {
-                let other = async {
-                    let mut looks = interval(LOOK);
-                    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-                    while api.look_at_backends(&listener).is_some_and(|found| found.tag == known) {
-                        looks.tick().await;
-                    }
-                };
-                in_time(api, until, other).await;
-                write_backends(api.look_at_backends(&listener).as_deref(), &mut reply);
-            }
-            Self::Changes { since, prefix, until } => {
-                let changed = local.until_changed(&prefix, |node| {
-                    let changes = node.changes(since, prefix.as_bytes(), 1);
-                    changes.map_or(true, |changes| !changes.changes.is_empty()).then_some(())
-                });
-                // At the end of the time there is a newer revision to go on from, if no change.
-                in_time(api, until, changed).await;
-                // The client comes back with the next revision.
-                local.node().follow(local.now(), prefix.as_bytes());
-                write_changes(&local.node(), since, &prefix, &mut reply);
-            }
-        }
-    }
-}
-
-/// False at the end of the time, or when the listener drains: clients ask again elsewhere.
-async fn in_time(api: &Api, until: Instant, work: impl Future<Output = ()>) -> bool {
-    tokio::select! {
-        done = timeout_at(until, work) => done.is_ok(),
-        () = api.drains() => false,
-    }
 }

@@ -10,9 +10,8 @@ use tokio::time::Instant;
 use super::{
     Api, Handled,
     later::Later,
-    map::{ParameterError, timeout},
     reply::{JSON, Reply},
-    target::Target,
+    target::{ParameterError, Target, timeout},
 };
 
 /// Entries of one response, where the request does not say, and at most.

@@ -11,7 +11,7 @@ use super::{
     conditions::{Precondition, judge, known},
     later::Later,
     reply::{BYTES, Reply},
-    target::{BadParameter, Target},
+    target::{ParameterError, Target, timeout},
 };
 use crate::http::message::RequestHead;
 
@@ -20,7 +20,6 @@ const MAX_RESPONSE: usize = 16 << 20;
 
 /// How long a write waits for its peers, where the request does not say.
 const WAIT: Duration = Duration::from_secs(10);
-pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(300);
 
 /// Clients need some time to renew a value.
 const SHORTEST_TTL: Duration = Duration::from_secs(1);
@@ -37,17 +36,6 @@ struct Parameters<'a> {
     holders: Option<usize>,
     timeout: Option<Duration>,
     ttl: Option<Duration>,
-}
-
-/// Why parameters cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ParameterError {
-    #[error(transparent)]
-    Bad(#[from] BadParameter),
-    #[error("{name}={value} is not possible; write {remedy}")]
-    Value { name: &'static str, value: String, remedy: &'static str },
-    #[error("the parameter {0:?} is not known here; remove it, or write & in keys as %26")]
-    Unknown(String),
 }
 
 impl Api {
@@ -284,16 +272,6 @@ impl<'a> Parameters<'a> {
         }
         Ok(found)
     }
-}
-
-/// A duration as everywhere in the project.
-pub(super) fn timeout(value: &str) -> Result<Duration, ParameterError> {
-    let duration = value.parse().ok().map(crds::units::Duration::as_std);
-    duration.filter(|duration| *duration <= LONGEST_WAIT).ok_or_else(|| ParameterError::Value {
-        name: "timeout",
-        value: value.to_owned(),
-        remedy: "a duration such as 30s, up to 5m",
-    })
 }
 
 /// How long a value lives unless it is written again.

@@ -10,6 +10,7 @@ mod listing;
 mod map;
 mod reply;
 mod target;
+mod waiting;
 
 use std::{
     cell::{Cell, RefCell},

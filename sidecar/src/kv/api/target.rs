@@ -1,6 +1,9 @@
 //! The target of a request: path and parameters, as forms write them. Pure.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, time::Duration};
+
+/// The longest that a request may ask to wait.
+const LONGEST_WAIT: Duration = Duration::from_secs(300);
 
 /// A path, and the parameters behind it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,6 +19,17 @@ pub(super) enum BadParameter {
     Escape,
     #[error("the query is not UTF-8; encode keys as UTF-8, then escape them")]
     Utf8,
+}
+
+/// Why parameters cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParameterError {
+    #[error(transparent)]
+    Bad(#[from] BadParameter),
+    #[error("{name}={value} is not possible; write {remedy}")]
+    Value { name: &'static str, value: String, remedy: &'static str },
+    #[error("the parameter {0:?} is not known here; remove it, or write & in keys as %26")]
+    Unknown(String),
 }
 
 impl<'a> Target<'a> {
@@ -64,6 +78,16 @@ fn text(bytes: &[u8]) -> Result<Cow<'_, str>, BadParameter> {
 fn digit(byte: u8) -> Result<u8, BadParameter> {
     let digit = char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     digit.ok_or(BadParameter::Escape)
+}
+
+/// A duration as everywhere in the project.
+pub(super) fn timeout(value: &str) -> Result<Duration, ParameterError> {
+    let duration = value.parse().ok().map(crds::units::Duration::as_std);
+    duration.filter(|duration| *duration <= LONGEST_WAIT).ok_or_else(|| ParameterError::Value {
+        name: "timeout",
+        value: value.to_owned(),
+        remedy: "a duration such as 30s, up to 5m",
+    })
 }
 
 #[cfg(test)]
