@@ -4,14 +4,16 @@
 //! An error on one side ends both, as it would without the sidecar between them; an end of one side's bytes ends the other's.
 
 mod access;
-mod descriptors;
 mod labels;
-mod metrics;
 mod tcp;
 mod udp;
 
 pub use access::Access;
-pub(crate) use descriptors::groups;
-pub use metrics::Metrics;
-pub use tcp::{TcpListener, TcpParts};
+use crds::metrics::Group;
+pub use tcp::{Metrics, TcpListener, TcpParts};
 pub use udp::{Metrics as UdpMetrics, UdpListener, UdpParts};
+
+/// The metrics of both kinds of listeners.
+pub(crate) fn groups() -> [Group; 2] {
+    [tcp::group(), udp::group()]
+}

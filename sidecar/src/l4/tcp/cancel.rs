@@ -19,9 +19,9 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+use super::counters::Counters;
 use crate::{
     balance::Backend,
-    l4::metrics::Counters,
     net::{
         self,
         postgres::{CancelKey, NO, ServerMessages},

@@ -6,6 +6,7 @@ use std::{io, rc::Rc, time::Duration};
 use super::{
     cancel,
     connect::{BackendConnection, ConnectRace, TriedBackends},
+    counters::Cause,
     postgres::{self, ClientOpening, ClientRequest, StartupBytes},
     record::ConnectionRecord,
     session::{Begun, End, Rest, Session, end_broken},
@@ -13,14 +14,11 @@ use super::{
     waiting::WaitingClient,
     worker::TcpWorker,
 };
-use crate::{
-    l4::metrics::Cause,
-    net::{
-        Accepted, Slot, Stream,
-        postgres::{CancelKey, HEAD, NO},
-        proxy_protocol::{self, Ends},
-        tls::Hello,
-    },
+use crate::net::{
+    Accepted, Slot, Stream,
+    postgres::{CancelKey, HEAD, NO},
+    proxy_protocol::{self, Ends},
+    tls::Hello,
 };
 
 /// Bytes of a request for TLS, and of its refusal.

@@ -10,13 +10,13 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
+    counters::{Cause, Counters},
     settings::Settings,
     waiting::WaitingClient,
     worker::{Registered, TcpWorker},
 };
 use crate::{
     balance::{Backend, BackendPicker, Busy, Outcome, PickHint, Picked, hash},
-    l4::metrics::{Cause, Counters},
     net::{
         self, Passed, Stream,
         postgres::request_tls,

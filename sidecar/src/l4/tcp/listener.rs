@@ -16,6 +16,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     cancel::CancelKeys,
+    counters::{Counters, WorkerCounters},
+    metrics::{ListenerMetrics, Metrics},
     queue::Queue,
     rebalance::{ORDERS, Rebalancer},
     routes::Routes,
@@ -24,10 +26,7 @@ use super::{
 };
 use crate::{
     balance::{BackendList, Balancer, HealthChecks, Rules, SiteInput},
-    l4::{
-        Access,
-        metrics::{Counters, ListenerMetrics, Metrics, WorkerCounters},
-    },
+    l4::Access,
     net::{
         BindError, ListenSocket, Workers,
         tls::{Client, Server},

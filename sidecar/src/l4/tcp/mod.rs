@@ -5,9 +5,12 @@
 mod cancel;
 mod client;
 mod connect;
+mod counters;
+mod descriptors;
 mod flow;
 mod idle;
 mod listener;
+mod metrics;
 mod names;
 mod open_connection;
 mod postgres;
@@ -23,5 +26,5 @@ mod waiting;
 mod worker;
 
 pub use listener::{TcpListener, TcpParts};
-pub(super) use queue::Queue;
-pub(super) use routes::SniRoutes;
+pub use metrics::Metrics;
+pub(super) use metrics::group;

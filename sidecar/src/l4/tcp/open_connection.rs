@@ -4,7 +4,7 @@ use std::{cell::Cell, time::Duration};
 
 use tokio::{sync::Notify, time::Instant};
 
-use crate::l4::metrics::Cause;
+use super::counters::Cause;
 
 pub(super) struct OpenConnection {
     /// Id of its backend.

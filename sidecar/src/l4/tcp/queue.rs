@@ -6,7 +6,7 @@ use tokio::sync::{Notify, futures::Notified};
 
 /// Shared by the workers of one listener.
 #[derive(Debug, Default)]
-pub(in crate::l4) struct Queue {
+pub(super) struct Queue {
     waiting: AtomicUsize,
     freed: Notify,
 }
@@ -26,7 +26,7 @@ impl Queue {
     }
 
     /// Clients that wait.
-    pub(in crate::l4) fn waiting(&self) -> usize {
+    pub(super) fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }
 

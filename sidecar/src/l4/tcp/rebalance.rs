@@ -13,11 +13,12 @@ use tokio::{
 };
 
 use super::{
+    counters::Counters,
     open_connection::OpenConnection,
     settings::{Rebalance, Settings},
     shares::{Load, Move},
 };
-use crate::{balance::BackendPicker, l4::metrics::Counters};
+use crate::balance::BackendPicker;
 
 /// The least time between two looks.
 const PULSE: Duration = Duration::from_millis(100);

@@ -9,7 +9,7 @@ use slab::Slab;
 use super::*;
 use crate::{
     balance::{BackendSet, Balancer, Busy, Endpoint, HealthChecks, Rules, SiteInput},
-    l4::metrics::Cause,
+    l4::tcp::counters::Cause,
 };
 
 /// A listener with as many workers as are played, and connections that are as idle as they are said to be.

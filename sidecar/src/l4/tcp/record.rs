@@ -3,13 +3,13 @@
 
 use std::{cell::RefCell, net::SocketAddr, sync::Arc, time::Instant};
 
-use super::worker::TcpWorker;
+use super::{
+    counters::{Cause, Counters},
+    worker::TcpWorker,
+};
 use crate::{
     balance::Backend,
-    l4::{
-        access::{Access, Kind, LogRecord},
-        metrics::{Cause, Counters},
-    },
+    l4::access::{Access, Kind, LogRecord},
     net::Stream,
 };
 

@@ -9,25 +9,22 @@ use std::{
 use crds::config::TcpListener;
 use tokio::{sync::watch, time::Instant};
 
-use super::{names::Names, queue::Queue};
-use crate::{
-    balance::{BackendInfo, BackendList, BackendPicker, Balancer, HealthChecks, Rules, SiteInput},
-    l4::metrics::Counters,
-};
+use super::{counters::Counters, names::Names, queue::Queue};
+use crate::balance::{BackendInfo, BackendList, BackendPicker, Balancer, HealthChecks, Rules, SiteInput};
 
 /// A route as workers and scrapes see it.
 #[derive(Clone)]
-pub(in crate::l4) struct SniRoute {
-    pub(in crate::l4) picker: watch::Receiver<Arc<BackendPicker<Counters>>>,
-    pub(in crate::l4) queue: Arc<Queue>,
+pub(super) struct SniRoute {
+    pub(super) picker: watch::Receiver<Arc<BackendPicker<Counters>>>,
+    pub(super) queue: Arc<Queue>,
 }
 
 /// A snapshot of all routes of a listener.
 #[derive(Default)]
-pub(in crate::l4) struct SniRoutes {
+pub(super) struct SniRoutes {
     pub(super) names: Names,
     /// By the indexes of the names.
-    pub(in crate::l4) all: Vec<SniRoute>,
+    pub(super) all: Vec<SniRoute>,
     /// Clients that no route is for have backends too.
     pub(super) has_rest: bool,
 }

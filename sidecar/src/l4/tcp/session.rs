@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::{
     cancel::BackendKeyObserver,
     connect::BackendConnection,
+    counters::{Cause, Counters},
     flow::{Flow, FlowError},
     idle::{IdleEvent, IdleTimer},
     postgres::StartupBytes,
@@ -24,7 +25,6 @@ use super::{
 };
 use crate::{
     balance::{Busy, Outcome},
-    l4::metrics::{Cause, Counters},
     net::{Keepalive, Stream},
 };
 

@@ -20,6 +20,7 @@ use tracing::Instrument;
 use super::{
     cancel::CancelKeys,
     client,
+    counters::{Cause, Counters, WorkerCounters},
     open_connection::OpenConnection,
     queue::Queue,
     rebalance::{self, Order},
@@ -28,10 +29,7 @@ use super::{
 };
 use crate::{
     balance::{Backend, BackendPicker, PickHint, Recovery},
-    l4::{
-        access::{Access, LogRecord},
-        metrics::{Cause, Counters, WorkerCounters},
-    },
+    l4::access::{Access, LogRecord},
     net::{Passed, WorkerQueue},
     telemetry::journal::Journal,
 };

@@ -1,8 +1,5 @@
 //! The metrics of UDP listeners by name, label and meaning.
 
-use crds::metrics::Group;
-
-use super::metrics::PER_BACKEND;
 use crate::telemetry::backends::{HealthMetrics, health_metrics};
 
 const LISTENER: &[&str] = &["listener"];
@@ -52,12 +49,3 @@ crds::metrics! {
 
 pub(super) static HEALTH: HealthMetrics =
     health_metrics!("sidecar_udp_backend", BACKEND, "sessions", "it refused datagrams");
-
-/// All of them.
-pub(in crate::l4) fn group() -> Group {
-    let backends = PER_BACKEND.iter().map(|backend| backend.metric).chain(HEALTH.all());
-    Group {
-        title: "UDP listeners and their backends",
-        metrics: [&SESSIONS, &EVICTED, &DROPPED].into_iter().chain(backends).collect(),
-    }
-}

@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use crds::metrics::Group;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
 use tokio::sync::watch;
 
@@ -166,7 +167,19 @@ impl Metrics {
     }
 }
 
-pub(super) static PER_BACKEND: [BackendMetric<Counters>; 7] = [
+/// All of these metrics, for the reference.
+pub(in crate::l4) fn group() -> Group {
+    let backends = PER_BACKEND.iter().map(|backend| backend.metric).chain(descriptors::HEALTH.all());
+    Group {
+        title: "UDP listeners and their backends",
+        metrics: [&descriptors::SESSIONS, &descriptors::EVICTED, &descriptors::DROPPED]
+            .into_iter()
+            .chain(backends)
+            .collect(),
+    }
+}
+
+static PER_BACKEND: [BackendMetric<Counters>; 7] = [
     BackendMetric { metric: &descriptors::OPENED, value: |backend| count(&backend.detail.opened) },
     BackendMetric {
         metric: &descriptors::BACKEND_SESSIONS,

@@ -16,6 +16,6 @@ mod sockets;
 mod table;
 mod worker;
 
-pub(super) use descriptors::group;
 pub use listener::{UdpListener, UdpParts};
 pub use metrics::Metrics;
+pub(super) use metrics::group;

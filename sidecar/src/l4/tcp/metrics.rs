@@ -1,111 +1,29 @@
-//! Counters of the TCP data plane. Written as bare atomics through handles that a worker already holds; read, named and
-//! labelled when a scrape comes. A backend that has gone takes its series with it.
+//! The counters of TCP listeners as a scrape reads them, with names and labels. A backend that has gone takes its series with it.
 
 use std::{
     fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
 };
 
+use crds::metrics::Group;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
 use tokio::sync::watch;
 
 use super::{
+    counters::{Cause, Counters, WorkerCounters},
     descriptors,
-    labels::labelled,
-    tcp::{Queue, SniRoutes},
+    queue::Queue,
+    routes::SniRoutes,
 };
 use crate::{
     balance::BackendPicker,
+    l4::labels::labelled,
     telemetry::{
         backends::{self, BackendMetric, count},
-        histogram::Histogram,
         series::{Value, encode, encode_durations},
         shown::{Named, Shown},
     },
 };
-
-/// Why a connection did not come to a regular end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
-    /// The client's TLS handshake failed, or what it sent before it got a backend.
-    Handshake,
-    /// No route is for the server name that the client sent.
-    NoRoute,
-    /// A request to cancel named no connection, or did not reach its server.
-    Cancel,
-    /// There is no live backend.
-    NoBackend,
-    /// No backend that was tried could be connected to.
-    Connect,
-    /// Every backend is full, and so is the queue.
-    QueueFull,
-    /// Every backend was full for too long.
-    QueueTimeout,
-    ClientBroke,
-    BackendBroke,
-    /// Nothing has moved for too long.
-    Idle,
-    /// The backend failed its checks, and its connections are to be closed then.
-    BackendDown,
-    /// Another backend has too few.
-    Rebalanced,
-}
-
-impl Cause {
-    const ALL: [Self; 12] = [
-        Self::Handshake,
-        Self::NoRoute,
-        Self::Cancel,
-        Self::NoBackend,
-        Self::Connect,
-        Self::QueueFull,
-        Self::QueueTimeout,
-        Self::ClientBroke,
-        Self::BackendBroke,
-        Self::Idle,
-        Self::BackendDown,
-        Self::Rebalanced,
-    ];
-}
-
-impl Cause {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Handshake => "Handshake",
-            Self::NoRoute => "NoRoute",
-            Self::Cancel => "Cancel",
-            Self::NoBackend => "NoBackend",
-            Self::Connect => "Connect",
-            Self::QueueFull => "QueueFull",
-            Self::QueueTimeout => "QueueTimeout",
-            Self::ClientBroke => "ClientBroke",
-            Self::BackendBroke => "BackendBroke",
-            Self::Idle => "Idle",
-            Self::BackendDown => "BackendDown",
-            Self::Rebalanced => "Rebalanced",
-        }
-    }
-}
-
-/// What is counted for each backend.
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    connected: AtomicU64,
-    connect_failures: AtomicU64,
-    sent: AtomicU64,
-    received: AtomicU64,
-}
-
-/// What is counted for each listener, by worker.
-#[derive(Debug, Default)]
-pub(super) struct WorkerCounters {
-    pub(super) connections: AtomicUsize,
-    pub(super) durations: Histogram,
-    failed: [AtomicU64; Cause::ALL.len()],
-}
 
 /// A listener as scrapes see it; it is in them for as long as it lives.
 pub(super) struct ListenerMetrics {
@@ -147,32 +65,6 @@ pub struct Metrics {
     listeners: Shown<ListenerMetrics>,
 }
 
-impl Counters {
-    pub(super) fn connected(&self) {
-        self.connected.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn connect_failed(&self) {
-        self.connect_failures.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Bytes to the backend and from it.
-    pub(super) fn moved(&self, sent: u64, received: u64) {
-        if sent > 0 {
-            self.sent.fetch_add(sent, Ordering::Relaxed);
-        }
-        if received > 0 {
-            self.received.fetch_add(received, Ordering::Relaxed);
-        }
-    }
-}
-
-impl WorkerCounters {
-    pub(super) fn failed(&self, cause: Cause) {
-        self.failed[cause as usize].fetch_add(1, Ordering::Relaxed);
-    }
-}
-
 impl Metrics {
     pub fn register(registry: &mut Registry) -> Arc<Self> {
         let metrics = Arc::<Self>::default();
@@ -190,7 +82,16 @@ impl Metrics {
     }
 }
 
-pub(super) static PER_BACKEND: [BackendMetric<Counters>; 5] = [
+/// All of these metrics, for the reference.
+pub(in crate::l4) fn group() -> Group {
+    let listeners =
+        [&descriptors::CONNECTIONS, &descriptors::QUEUED, &descriptors::FAILED, &descriptors::DURATION]
+            .into_iter();
+    let backends = PER_BACKEND.iter().map(|backend| backend.metric).chain(descriptors::HEALTH.all());
+    Group { title: "TCP listeners and their backends", metrics: listeners.chain(backends).collect() }
+}
+
+static PER_BACKEND: [BackendMetric<Counters>; 5] = [
     BackendMetric { metric: &descriptors::CONNECTED, value: |backend| count(&backend.detail.connected) },
     BackendMetric {
         metric: &descriptors::CONNECT_FAILURES,

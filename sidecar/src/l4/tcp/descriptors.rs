@@ -1,8 +1,5 @@
 //! The metrics of TCP listeners by name, label and meaning.
 
-use crds::metrics::Group;
-
-use super::{metrics::PER_BACKEND, udp};
 use crate::telemetry::backends::{HealthMetrics, health_metrics};
 
 const LISTENER: &[&str] = &["listener"];
@@ -48,12 +45,3 @@ crds::metrics! {
 
 pub(super) static HEALTH: HealthMetrics =
     health_metrics!("sidecar_tcp_backend", BACKEND, "connections", "connections to it failed");
-
-/// All of them, and those of UDP listeners.
-pub(crate) fn groups() -> [Group; 2] {
-    let listeners = [&CONNECTIONS, &QUEUED, &FAILED, &DURATION].into_iter();
-    let backends = PER_BACKEND.iter().map(|backend| backend.metric).chain(HEALTH.all());
-    let tcp =
-        Group { title: "TCP listeners and their backends", metrics: listeners.chain(backends).collect() };
-    [tcp, udp::group()]
-}
