@@ -16,6 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     cancel::CancelKeys,
+    client,
     counters::{Counters, WorkerCounters},
     metrics::{ListenerMetrics, Metrics},
     queue::Queue,
@@ -121,7 +122,7 @@ impl TcpListener {
                 routes: routes.subscribe(),
                 settings: Arc::clone(&settings),
             };
-            worker.run(move || drop(spawn_local(TcpWorker::run(input))));
+            worker.run(move || drop(spawn_local(TcpWorker::run(input, client::serve))));
         }
         let rebalancer =
             Rebalancer { picker: balancer.picker(), settings: Arc::clone(&settings), workers: senders };

@@ -19,7 +19,6 @@ use tracing::Instrument;
 
 use super::{
     cancel::CancelKeys,
-    client,
     counters::{Cause, Counters, WorkerCounters},
     open_connection::OpenConnection,
     queue::Queue,
@@ -30,7 +29,7 @@ use super::{
 use crate::{
     balance::{Backend, BackendPicker, PickHint, Recovery},
     l4::access::{Access, LogRecord},
-    net::{Passed, WorkerQueue},
+    net::{Accepted, Passed, WorkerQueue},
     telemetry::journal::Journal,
 };
 
@@ -92,8 +91,11 @@ pub(super) struct ConnectionGuard {
 }
 
 impl TcpWorker {
-    /// Serves the connections that arrive in the queue until it ends, or until the listener is dropped.
-    pub(super) async fn run(mut input: WorkerInput) {
+    /// Has each connection served that arrives in the queue, until that ends or the listener is dropped.
+    pub(super) async fn run<F: Future<Output = ()> + 'static>(
+        mut input: WorkerInput,
+        serve: impl Fn(Rc<Self>, Accepted) -> F,
+    ) {
         let worker = Rc::new(Self {
             listener: input.listener,
             counters: input.counters,
@@ -142,7 +144,7 @@ impl TcpWorker {
                             pulse.as_mut().reset(Instant::now() + PULSE);
                         }
                         let span = accepted.span(&worker.listener);
-                        connections.spawn_local(client::serve(Rc::clone(&worker), accepted).instrument(span));
+                        connections.spawn_local(serve(Rc::clone(&worker), accepted).instrument(span));
                     }
                     None => accepting = false,
                 },
