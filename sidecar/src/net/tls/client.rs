@@ -26,9 +26,10 @@ use super::{
     current::{Built, Current},
     explain::{explain, explain_unasked},
     material::{Contents, Named, PairPaths, Paths},
+    peers::Trusted,
     trust::{self, Servers},
     version::versions,
-    workload::{MutualTls, Trusted, WorkloadIdentity},
+    workload::{MutualTls, WorkloadIdentity},
 };
 use crate::{
     net::{Socket, Stream, postgres},

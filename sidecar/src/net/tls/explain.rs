@@ -4,7 +4,7 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, pki_types::UnixTime};
 
-use super::workload::Untrusted;
+use super::peers::Untrusted;
 
 /// The same error in words that say what to do. Its kind stays as it is.
 pub(super) fn explain(error: io::Error) -> io::Error {

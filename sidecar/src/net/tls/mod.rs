@@ -17,6 +17,7 @@ mod issued;
 mod material;
 mod mutual;
 mod old_encryption;
+mod peers;
 mod pem;
 mod self_signed;
 mod server;
@@ -34,12 +35,13 @@ pub use hello::Hello;
 pub use identity::Identity;
 pub use issued::IssuedCertificate;
 pub use mutual::{Mutual, MutualFiles, accept_peer, connect_peer};
+pub use peers::Trusted;
 pub use pem::{Fault, certificates};
 use rustls::{CipherSuite, SupportedCipherSuite, crypto::CryptoProvider};
 pub use server::Server;
 pub(crate) use store::DESCRIPTORS;
 pub use store::Store;
-pub use workload::{Credentials, IdentityFiles, MutualTls, OwnCertificate, Trusted, WorkloadIdentity};
+pub use workload::{Credentials, IdentityFiles, MutualTls, OwnCertificate, WorkloadIdentity};
 
 /// The one provider of cryptography.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {

@@ -23,9 +23,10 @@ use super::{
     error::no_certificate,
     explain::explain,
     material::{KeyPair, Named, PairPaths, Paths},
+    peers::Trusted,
     self_signed,
     version::versions,
-    workload::{MutualTls, Trusted, WorkloadIdentity},
+    workload::{MutualTls, WorkloadIdentity},
 };
 use crate::{
     limits::OncePerMinute,

@@ -10,7 +10,7 @@ use rustls::{
 
 use super::{
     anchors::{Anchors, signatures_are_verified, signed_by},
-    workload::Peers,
+    peers::Peers,
 };
 use crate::problem::Problem;
 

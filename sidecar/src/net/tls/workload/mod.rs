@@ -10,15 +10,15 @@ use std::{
 };
 
 use crds::config::KeyPairFiles;
-pub use mutual::{MutualTls, Trusted};
-pub(super) use mutual::{Peers, Untrusted};
+pub use mutual::MutualTls;
 use rustls::{ClientConfig, RootCertStore, pki_types::CertificateDer, sign::SingleCertAndKey};
 use tokio::sync::watch;
 use x509_parser::parse_x509_certificate;
 
 use super::{
-    Identity, PROVIDER,
+    PROVIDER,
     material::{Contents, KeyPair, Named, PairPaths, Paths},
+    peers::account,
 };
 use crate::{clock::now, problem::Problem};
 
@@ -128,19 +128,6 @@ impl OwnCertificate {
         };
         let certified = Arc::new(SingleCertAndKey::from(pair.certified));
         Ok(Self { certified, trust_domain, issued, expires: pair.expires })
-    }
-}
-
-/// The one account that a certificate is for: trust domain, namespace and name. SPIFFE allows no second URI.
-fn account(certificate: &CertificateDer<'_>) -> Option<(String, String, String)> {
-    let names = Identity::of(certificate)?;
-    let [uri] = &names.uris[..] else { return None };
-    let parts: Vec<&str> = uri.strip_prefix("spiffe://")?.split('/').collect();
-    match parts[..] {
-        [domain, "ns", namespace, "sa", name] if ![domain, namespace, name].contains(&"") => {
-            Some((domain.to_owned(), namespace.to_owned(), name.to_owned()))
-        }
-        _ => None,
     }
 }
 

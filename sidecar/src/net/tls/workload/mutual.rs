@@ -6,10 +6,10 @@
 use std::{fmt, sync::Arc};
 
 use arc_swap::ArcSwapOption;
-use crds::{config::TlsVersion, units::AccountPattern};
+use crds::config::TlsVersion;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
-    ServerConfig, SignatureScheme, SupportedProtocolVersion,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
+    SupportedProtocolVersion,
     client::{Resumption, danger::HandshakeSignatureValid},
     pki_types::{CertificateDer, UnixTime},
     server::{
@@ -18,20 +18,17 @@ use rustls::{
     },
 };
 
-use super::{Credentials, OwnCertificate, WorkloadIdentity, account};
+use super::{Credentials, OwnCertificate, WorkloadIdentity};
 use crate::{
-    net::tls::{Identity, PROVIDER, error::no_identity, trust::Servers, version::versions},
+    net::tls::{
+        PROVIDER,
+        error::no_identity,
+        peers::{Peers, Trusted},
+        trust::Servers,
+        version::versions,
+    },
     problem::Problem,
 };
-
-/// Whose identity is trusted.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Trusted {
-    /// ServiceAccounts of the sidecar's own trust domain.
-    Accounts(Vec<AccountPattern>),
-    /// The holders of this DNS name: the pods of [one policy](crds::names::group_dns_name).
-    Group(String),
-}
 
 /// The two sides of TLS between sidecars, rebuilt whenever the identity or the CAs change.
 pub struct MutualTls {
@@ -123,65 +120,6 @@ impl fmt::Debug for MutualTls {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_tuple("MutualTls").field(&self.trusted).finish()
     }
-}
-
-/// The accepted identities of the other side, once its certificate is verified.
-#[derive(Debug)]
-pub(in crate::net::tls) struct Peers {
-    trusted: Arc<Trusted>,
-    trust_domain: String,
-}
-
-/// A valid identity that is not accepted here.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the other side is {shown}, and trusted here is {trusted}: add it to identity.accounts, or correct the address"
-)]
-pub(in crate::net::tls) struct Untrusted {
-    shown: String,
-    trusted: String,
-}
-
-impl Peers {
-    pub(in crate::net::tls) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let trusted = match &*self.trusted {
-            Trusted::Accounts(accounts) => account(certificate).is_some_and(|(domain, namespace, name)| {
-                domain == self.trust_domain
-                    && accounts.iter().any(|account| account.matches(&namespace, &name))
-            }),
-            Trusted::Group(group) => {
-                Identity::of(certificate).is_some_and(|names| names.dns_names.contains(group))
-            }
-        };
-        if trusted {
-            return Ok(());
-        }
-        let untrusted = Untrusted { shown: shown(certificate), trusted: self.trusted.to_string() };
-        Err(CertificateError::Other(OtherError(Arc::new(untrusted))).into())
-    }
-}
-
-impl fmt::Display for Trusted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Accounts(accounts) => {
-                for (index, account) in accounts.iter().enumerate() {
-                    write!(f, "{}{account}", if index == 0 { "" } else { ", " })?;
-                }
-                Ok(())
-            }
-            Self::Group(name) => f.write_str(name),
-        }
-    }
-}
-
-/// The names come from the other side, though by way of the issuer: few of them, and short.
-fn shown(certificate: &CertificateDer<'_>) -> String {
-    let names = Identity::of(certificate).unwrap_or_default();
-    let name = names.uris.into_iter().chain(names.dns_names).next();
-    let name: String =
-        name.iter().flat_map(|name| name.chars()).filter(|c| !c.is_control()).take(320).collect();
-    if name.is_empty() { "a certificate without a name".to_owned() } else { name }
 }
 
 /// Which clients are let in.

@@ -1,0 +1,89 @@
+//! Which identities of other sidecars are trusted, once their certificates are verified.
+
+use std::{fmt, sync::Arc};
+
+use crds::units::AccountPattern;
+use rustls::{CertificateError, Error, OtherError, pki_types::CertificateDer};
+
+use super::Identity;
+
+/// Whose identity is trusted.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Trusted {
+    /// ServiceAccounts of the sidecar's own trust domain.
+    Accounts(Vec<AccountPattern>),
+    /// The holders of this DNS name: the pods of [one policy](crds::names::group_dns_name).
+    Group(String),
+}
+
+/// The accepted identities of the other side, once its certificate is verified.
+#[derive(Debug)]
+pub(super) struct Peers {
+    pub(super) trusted: Arc<Trusted>,
+    pub(super) trust_domain: String,
+}
+
+/// A valid identity that is not accepted here.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the other side is {shown}, and trusted here is {trusted}: add it to identity.accounts, or correct the address"
+)]
+pub(super) struct Untrusted {
+    shown: String,
+    trusted: String,
+}
+
+impl Peers {
+    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+        let trusted = match &*self.trusted {
+            Trusted::Accounts(accounts) => account(certificate).is_some_and(|(domain, namespace, name)| {
+                domain == self.trust_domain
+                    && accounts.iter().any(|account| account.matches(&namespace, &name))
+            }),
+            Trusted::Group(group) => {
+                Identity::of(certificate).is_some_and(|names| names.dns_names.contains(group))
+            }
+        };
+        if trusted {
+            return Ok(());
+        }
+        let untrusted = Untrusted { shown: shown(certificate), trusted: self.trusted.to_string() };
+        Err(CertificateError::Other(OtherError(Arc::new(untrusted))).into())
+    }
+}
+
+impl fmt::Display for Trusted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Accounts(accounts) => {
+                for (index, account) in accounts.iter().enumerate() {
+                    write!(f, "{}{account}", if index == 0 { "" } else { ", " })?;
+                }
+                Ok(())
+            }
+            Self::Group(name) => f.write_str(name),
+        }
+    }
+}
+
+/// The names come from the other side, though by way of the issuer: few of them, and short.
+fn shown(certificate: &CertificateDer<'_>) -> String {
+    let names = Identity::of(certificate).unwrap_or_default();
+    let name = names.uris.into_iter().chain(names.dns_names).next();
+    let name: String =
+        name.iter().flat_map(|name| name.chars()).filter(|c| !c.is_control()).take(320).collect();
+    if name.is_empty() { "a certificate without a name".to_owned() } else { name }
+}
+
+/// The one account that a certificate is for: trust domain, namespace and name. SPIFFE allows no second URI.
+pub(super) fn account(certificate: &CertificateDer<'_>) -> Option<(String, String, String)> {
+    let names = Identity::of(certificate)?;
+    let [uri] = &names.uris[..] else { return None };
+    let parts: Vec<&str> = uri.strip_prefix("spiffe://")?.split('/').collect();
+    match parts[..] {
+        [domain, "ns", namespace, "sa", name] if ![domain, namespace, name].contains(&"") => {
+            Some((domain.to_owned(), namespace.to_owned(), name.to_owned()))
+        }
+        _ => None,
+    }
+}
