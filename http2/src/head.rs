@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use crate::{
-    hpack::{BadBlock, OVERHEAD, names::Name},
+    names::Name,
     syntax::{has_blank, is_token, number},
 };
 
@@ -14,8 +14,15 @@ pub const MAX_HEAD: usize = 64 * 1024;
 /// Fields of a head. All cookies together are one.
 pub const MAX_FIELDS: usize = 128;
 
+/// What a field counts more than its bytes, in a head and in the table of HPACK.
+pub(crate) const OVERHEAD: usize = 32;
+
 /// A head this many times too large is an attack, and no mistake.
 const ATTACK: usize = 4;
+
+/// A head has many times more than it may have.
+#[derive(Debug)]
+pub(crate) struct TooLarge;
 
 /// The head of a request or a response, or trailers.
 #[derive(Debug, Default)]
@@ -119,7 +126,7 @@ impl Head {
 
     /// Takes the line that the text ends with.
     #[inline]
-    pub(crate) fn add(&mut self, line: Line) -> Result<(), BadBlock> {
+    pub(crate) fn add(&mut self, line: Line) -> Result<(), TooLarge> {
         let Line { start, name_length, name, never_indexed, is_malformed } = line;
         self.count += 1;
         // The line has four of the bytes that each field counts more than it has.
@@ -180,14 +187,14 @@ impl Head {
 
     /// Drops the line that the text ends with, for which there is no room.
     #[cold]
-    fn leave_out(&mut self, start: usize) -> Result<(), BadBlock> {
+    fn leave_out(&mut self, start: usize) -> Result<(), TooLarge> {
         self.is_too_large = true;
         self.left_out += self.text.len() - start + OVERHEAD;
         self.text.truncate(start);
         self.fields_left_out += 1;
         let is_attack =
             self.left_out > (ATTACK - 1) * MAX_HEAD || self.fields_left_out > (ATTACK - 1) * MAX_FIELDS;
-        if is_attack { Err(BadBlock::TooLarge) } else { Ok(()) }
+        if is_attack { Err(TooLarge) } else { Ok(()) }
     }
 
     fn push(&mut self, start: usize, value: Range<usize>, name: Name, never_indexed: bool) {

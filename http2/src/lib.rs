@@ -16,6 +16,7 @@ mod frame;
 pub mod fuzzing;
 mod head;
 mod hpack;
+mod names;
 mod streams;
 mod syntax;
 
@@ -24,5 +25,5 @@ pub use error::{Error, Reason};
 pub use event::{Event, ResetCause};
 pub use frame::PREFACE;
 pub use head::{Field, Head, MAX_FIELDS, MAX_HEAD};
-pub use hpack::names::Name;
+pub use names::Name;
 pub use streams::StreamId;

@@ -4,7 +4,8 @@ use super::Connection;
 use crate::{
     frame::{self, HEADER, MAX_FRAME},
     head::{Field, Head},
-    hpack::{encoder, names::Name},
+    hpack::encoder,
+    names::Name,
     streams::{Stream, StreamId},
 };
 

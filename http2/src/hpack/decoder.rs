@@ -1,12 +1,9 @@
 //! Reads blocks of compressed fields into a head.
 
-use super::{
-    huffman,
-    names::{ENTRIES, Name, STATIC},
-    table::Table,
-};
+use super::{huffman, table::Table};
 use crate::{
-    head::{Head, Line},
+    head::{Head, Line, TooLarge},
+    names::{ENTRIES, Name, STATIC},
     syntax::{is_malformed_name, is_malformed_value},
 };
 
@@ -22,6 +19,12 @@ pub(crate) enum BadBlock {
     Malformed,
     /// It has many times more than a head may have.
     TooLarge,
+}
+
+impl From<TooLarge> for BadBlock {
+    fn from(_: TooLarge) -> Self {
+        Self::TooLarge
+    }
 }
 
 impl From<huffman::BadCode> for BadBlock {
@@ -82,7 +85,7 @@ impl Decoder {
                 is_malformed: entry.is_malformed,
             }
         };
-        head.add(line)
+        Ok(head.add(line)?)
     }
 
     fn literal(
@@ -118,7 +121,7 @@ impl Decoder {
         if indexing {
             self.table.add(&head.text[start..], name_length, name, is_malformed);
         }
-        head.add(Line { start, name_length, name, never_indexed, is_malformed })
+        Ok(head.add(Line { start, name_length, name, never_indexed, is_malformed })?)
     }
 }
 

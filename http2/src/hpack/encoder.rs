@@ -1,7 +1,7 @@
 //! Writes compressed fields: names by their number, values as they are. Neither the Huffman code nor a table of recent fields is used:
 //! on the way between neighbours they cost more time than their bytes would.
 
-use super::names::Name;
+use crate::names::Name;
 
 #[derive(Debug, Default)]
 pub(crate) struct Encoder {

@@ -2,13 +2,10 @@
 
 use std::collections::VecDeque;
 
-use super::names::Name;
+use crate::{head::OVERHEAD, names::Name};
 
 /// What the peer may use of it, which is also what it is to begin with.
 pub(super) const SIZE: usize = 4096;
-
-/// What an entry counts more than its bytes.
-pub(crate) const OVERHEAD: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Table {

@@ -45,12 +45,12 @@ impl Name {
     }
 
     /// Its place in the static table; none where there is only the name.
-    pub(super) fn index(self) -> Option<u8> {
+    pub(crate) fn index(self) -> Option<u8> {
         (1..=STATIC).contains(&self.0).then_some(self.0)
     }
 
     /// The name of an entry of the static table.
-    pub(super) fn of_entry(index: usize) -> Self {
+    pub(crate) fn of_entry(index: usize) -> Self {
         Self(FIRST[index])
     }
 
@@ -69,13 +69,13 @@ impl Name {
 }
 
 /// Entries of the static table.
-pub(super) const STATIC: u8 = 61;
+pub(crate) const STATIC: u8 = 61;
 
 /// One entry, as a line of HTTP/1.1.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Entry {
-    pub(super) line: &'static [u8],
-    pub(super) name_length: usize,
+pub(crate) struct Entry {
+    pub(crate) line: &'static [u8],
+    pub(crate) name_length: usize,
 }
 
 macro_rules! entries {
@@ -85,7 +85,7 @@ macro_rules! entries {
 }
 
 /// By their index; there is none at 0.
-pub(super) const ENTRIES: [Entry; 1 + STATIC as usize] = entries![
+pub(crate) const ENTRIES: [Entry; 1 + STATIC as usize] = entries![
     "" "",
     ":authority" "",
     ":method" "GET",
