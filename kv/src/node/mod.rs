@@ -6,6 +6,7 @@
 mod alone;
 mod connections;
 mod copies;
+mod deletions;
 mod error;
 mod expiry;
 mod leave;
@@ -30,11 +31,11 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::merge::Merged;
 use self::{
     alone::Company, connections::Connection, copies::Copies, expiry::Expiry, members::Members, push::Fresh,
     round::Round, watermark::Samples,
 };
+pub(crate) use self::{deletions::Deletion, merge::Merged};
 pub use self::{
     error::WriteError,
     local::{Change, Changes, Condition, Key, Page, TooOld, Value, Written},
@@ -45,7 +46,6 @@ pub use self::{
 };
 use crate::{
     clock::{HybridClock, Now, Timestamp},
-    snapshot::Deletion,
     store::{History, Store, Window},
     wire::LowWatermark,
 };

@@ -9,36 +9,19 @@ use super::{
     read::SnapshotEntry,
     write::{Block, Snapshot},
 };
-use crate::{clock::Now, node::Node, store::Window, version::Version, wire::Item};
+use crate::{
+    clock::Now,
+    node::{Deletion, Node},
+    store::Window,
+    version::Version,
+    wire::Item,
+};
 
 /// A journal that is being written.
 #[derive(Debug)]
 pub struct Journal(Snapshot);
 
-/// What was deleted and is not in a journal yet.
-#[derive(Debug)]
-pub(crate) struct Deletion {
-    key: Box<[u8]>,
-    version: Version,
-    /// No other node ever had anything of it.
-    is_private: bool,
-}
-
 impl Node {
-    /// Remembers what is deleted from now on, for [`Node::write_journal`], or no longer.
-    pub fn keep_deletions(&mut self, keep: bool) {
-        self.deletions = keep.then(|| self.deletions.take().unwrap_or_default());
-    }
-
-    pub fn has_deletions(&self) -> bool {
-        self.deletions.as_ref().is_some_and(|deletions| !deletions.is_empty())
-    }
-
-    /// The next snapshot has what was deleted so far, and no journal will.
-    pub fn forget_deletions(&mut self) {
-        self.deletions.iter_mut().for_each(Vec::clear);
-    }
-
     /// Appends the beginning of a journal.
     pub fn begin_journal(&self, now: Now, output: &mut Vec<u8>) -> Journal {
         let mut journal = self.begin_snapshot(now).with_private_keys();
@@ -60,12 +43,6 @@ impl Node {
             block.note(boot == self.settings.boot, !is_private);
         }
         journal.0.add_entries(&block, output);
-    }
-
-    pub(crate) fn remember_deletion(&mut self, key: &[u8], version: Version, is_private: bool) {
-        if let Some(deletions) = &mut self.deletions {
-            deletions.push(Deletion { key: key.into(), version, is_private });
-        }
     }
 
     /// Deletes again what a journal has, in a node that was restored from the snapshot before it.

@@ -10,7 +10,6 @@ mod write;
 
 use siphasher::sip::SipHasher24;
 
-pub(crate) use self::journal::Deletion;
 pub use self::{
     journal::Journal,
     read::{Left, SnapshotError, SnapshotPart, SnapshotReader},
