@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::{exposition::Sample, report::Count, text::UNKNOWN};
+use super::{count::Count, exposition::Sample, text::UNKNOWN};
 
 /// What a cache has counted by one moment.
 #[derive(Debug, Clone, Default, PartialEq)]

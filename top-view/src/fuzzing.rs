@@ -5,9 +5,10 @@
 use std::time::Duration;
 
 use super::{
+    count::Count,
     exposition::samples,
     reading::Reading,
-    report::{Count, Report, Traffic},
+    report::{Report, Traffic},
     table::{Size, plain, table, title},
     text::width,
 };

@@ -3,8 +3,10 @@
 //! It asks for nothing that Prometheus does not get, and changes nothing. How a page is had is up to its caller.
 
 mod cache;
+mod count;
 pub mod document;
 mod exposition;
+mod row;
 // Not only for tests of this crate: those of the sidecar hold all that reads foreign bytes against one corpus.
 #[doc(hidden)]
 pub mod fuzzing;

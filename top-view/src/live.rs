@@ -18,8 +18,9 @@ use super::{
     Format, Options, ReadError, Source, TopError,
     reading::Reading,
     report::Report,
+    row::Look,
     screen::{self, Screen},
-    table::{Line, Look, Size, Table, table, title},
+    table::{Line, Size, Table, table, title},
     text::{cut, wrap},
 };
 

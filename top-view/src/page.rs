@@ -12,7 +12,8 @@ use super::{
     live::Reporter,
     reading::Reading,
     report::{Report, Traffic},
-    table::{self, COLUMNS, Look, Row},
+    row::{Look, Row},
+    table::{self, COLUMNS},
     text::{bytes, latency, rate},
 };
 

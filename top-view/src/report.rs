@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::{
     cache::CacheReport,
+    count::Count,
     reading::{BackendReading, Buckets, Kind, ListenerReading, Reading, SiteReading},
     route::RouteReport,
     store::StoreReport,
@@ -106,14 +107,6 @@ pub struct Traffic {
     pub in_flight: u64,
     /// Null where nothing was measured.
     pub latency: Option<Latency>,
-}
-
-/// A counter and how fast it grows.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Count {
-    pub total: u64,
-    pub per_second: Option<f64>,
 }
 
 /// Seconds from a request's head to the last byte of its response.
@@ -242,19 +235,6 @@ impl BackendReport {
             down_seconds: later.down_seconds,
             last_down_seconds: later.last_down_seconds,
         }
-    }
-}
-
-impl Count {
-    /// A counter that has fallen restarted, and so did one that was not there before.
-    pub(super) fn new(earlier: Option<u64>, later: u64, seconds: Option<f64>) -> Self {
-        let grown = later.checked_sub(earlier.unwrap_or(0)).unwrap_or(later);
-        Self { total: later, per_second: seconds.map(|seconds| grown as f64 / seconds) }
-    }
-
-    fn add(&mut self, other: Self) {
-        self.total = self.total.saturating_add(other.total);
-        self.per_second = self.per_second.zip(other.per_second).map(|(a, b)| a + b);
     }
 }
 

@@ -11,7 +11,10 @@ use crossterm::{
     },
 };
 
-use super::table::{Line, Look, Size};
+use super::{
+    row::Look,
+    table::{Line, Size},
+};
 
 /// Where the size is not known.
 const USUAL: Size = Size { columns: 80, rows: 24 };

@@ -3,9 +3,9 @@
 use serde::Serialize;
 
 use super::{
+    count::Count,
     exposition::Sample,
-    report::Count,
-    table::{Look, Row},
+    row::{Look, Row},
     text::{count, rate},
 };
 

@@ -5,23 +5,14 @@
 
 use super::{
     cache::CacheReport,
+    count::Count,
     reading::Kind,
-    report::{BackendReport, BackendState, Count, ListenerReport, Report, SiteReport, SiteState, Traffic},
+    report::{BackendReport, BackendState, ListenerReport, Report, SiteReport, SiteState, Traffic},
     route::RouteReport,
+    row::{Look, Row},
     store::StoreReport,
     text::{UNKNOWN, bytes, count, cut, harmless, latency, rate, span, width},
 };
-
-/// How a part of a line looks where there is colour.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Look {
-    Plain,
-    Heading,
-    Faint,
-    Good,
-    Warning,
-    Bad,
-}
 
 /// Parts of a line from left to right.
 pub(super) type Line = Vec<(Look, String)>;
@@ -45,19 +36,6 @@ pub(super) struct Table {
     /// Rows of listeners, sites and backends that there are in all, and that are shown from the offset on.
     pub(super) all: usize,
     pub(super) shown: usize,
-}
-
-pub(super) struct Row {
-    pub(super) look: Look,
-    pub(super) cells: Vec<(Look, String)>,
-    /// The listener that the row is about, and not a part of it.
-    pub(super) listener: Option<String>,
-}
-
-impl Row {
-    pub(super) fn plain(cells: Vec<(Look, String)>) -> Self {
-        Self { look: Look::Plain, cells, listener: None }
-    }
 }
 
 pub(super) struct Column {
