@@ -193,3 +193,20 @@ pub(super) fn title(value: &Value) -> String {
         None => format!("{kind} without a name"),
     }
 }
+
+/// JSON pointers to the objects that a document holds: the items of a List, else the document itself.
+pub(super) fn objects(document: &Value) -> Vec<String> {
+    let is_list = document.get("kind").and_then(Value::as_str).is_some_and(|kind| kind.ends_with("List"));
+    match document.get("items").and_then(Value::as_array) {
+        Some(items) if is_list => (0..items.len()).map(|index| format!("/items/{index}")).collect(),
+        _ => vec![String::new()],
+    }
+}
+
+/// The objects of all documents.
+pub(super) fn all_objects(documents: &[Document]) -> impl Iterator<Item = &Value> {
+    documents.iter().flat_map(|document| {
+        let paths = objects(&document.value).into_iter();
+        paths.filter_map(|path| document.value.pointer(&path))
+    })
+}

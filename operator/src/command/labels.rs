@@ -4,7 +4,7 @@ use crds::names::{GROUP, labels};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
-use super::{documents::Document, templates};
+use super::documents::{Document, all_objects};
 
 /// The labels that do something on a Namespace, each with the one value that does it, and those that say plainly that it is not wanted.
 const KNOWN: [(&str, &str, &[&str]); 2] = [
@@ -44,7 +44,7 @@ pub(super) fn near_misses(namespace: &ObjectMeta) -> Vec<String> {
 
 /// Adds the Namespaces of manifests that ask for a sidecar in pods that say nothing themselves, and removes those that no longer do.
 pub(super) fn add_asking(asking: &mut Vec<String>, manifests: &[Document]) {
-    for object in templates::all_objects(manifests) {
+    for object in all_objects(manifests) {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str);
         if let (Some("Namespace"), Some(name)) = (text("/kind"), text("/metadata/name"))
             && let Some(value) = object.pointer("/metadata/labels").and_then(|all| all.get(labels::INJECT))

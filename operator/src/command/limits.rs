@@ -12,9 +12,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    documents::Document,
+    documents::{Document, all_objects},
     finding::{Finding, Mark},
-    templates,
 };
 use crate::{
     index::{CpuQuotaFact, LimitRangeFact, Policies},
@@ -92,7 +91,7 @@ async fn of_ranges(client: &Client, ranges: Vec<LimitRange>, namespace: &str) ->
 
 /// Adds those of manifests. `namespace` is that of documents that name none.
 pub(super) fn add(cluster: &mut Cluster, documents: &[Document], namespace: &str) {
-    for object in templates::all_objects(documents) {
+    for object in all_objects(documents) {
         let own = object.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or(namespace);
         match object.get("kind").and_then(Value::as_str) {
             Some("ResourceQuota") => add_quotas(cluster, own, ResourceQuota::deserialize(object)),

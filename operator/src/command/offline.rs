@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::{
     AutoMode, Cli, ManifestArgs, OfflineArgs,
-    documents::{self, Document, DocumentError},
+    documents::{self, Document, DocumentError, objects},
     edit::edited,
     labels, limits, names as captured_names,
     policies::{self, PolicyError, Read},
@@ -103,7 +103,7 @@ pub fn uninject(args: &ManifestArgs, out: impl Write) -> Result<(), OfflineError
     let mut documents = manifests(&args.files)?;
     for document in &mut documents {
         let mut edits = Vec::new();
-        for object in templates::objects(&document.value) {
+        for object in objects(&document.value) {
             let value = document.value.pointer(&object).unwrap_or(&Value::Null);
             for path in templates::pods(value) {
                 let pod = value.pointer(&path).unwrap_or(&Value::Null);
@@ -223,7 +223,7 @@ impl Offline {
 
     fn pods(&self, document: &Value) -> Vec<Pod> {
         let mut pods = Vec::new();
-        for object_path in templates::objects(document) {
+        for object_path in objects(document) {
             let object = document.pointer(&object_path).unwrap_or(&Value::Null);
             let paths = templates::pods(object);
             for path in &paths {
@@ -298,7 +298,7 @@ impl Offline {
 /// What may not work as its author meant, without being a pod.
 pub(super) fn remarks(document: &Value) -> Vec<Remark> {
     let mut remarks = Vec::new();
-    for path in templates::objects(document) {
+    for path in objects(document) {
         let object = document.pointer(&path).unwrap_or(&Value::Null);
         let elsewhere = templates::elsewhere(object, &templates::pods(object));
         let titled = |remark: Remark| Remark {

@@ -9,9 +9,9 @@ use crds::policy::SidecarPolicy;
 use serde_json::Value;
 
 use super::{
-    documents::{self, Document, DocumentError},
+    documents::{self, Document, DocumentError, objects},
     schema::{self, Mistake},
-    templates::{objects, readable},
+    templates::readable,
     yaml,
 };
 

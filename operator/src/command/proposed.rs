@@ -16,7 +16,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::Value;
 
 use super::{
-    documents::{Document, DocumentError},
+    documents::{Document, DocumentError, all_objects},
     finding::{Finding, Mark},
     labels, limits,
     offline::Offline,
@@ -87,7 +87,7 @@ pub(super) async fn findings(
 
 /// The namespaces of the manifests' pods and templates.
 fn places(manifests: &[Document], namespace: &str) -> BTreeSet<String> {
-    let with_pods = templates::all_objects(manifests).filter(|object| !templates::pods(object).is_empty());
+    let with_pods = all_objects(manifests).filter(|object| !templates::pods(object).is_empty());
     let own = |object: &Value| {
         let own = object.pointer("/metadata/namespace").and_then(Value::as_str);
         own.unwrap_or(namespace).to_owned()

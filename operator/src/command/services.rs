@@ -10,7 +10,10 @@ use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use serde_json::Value;
 
-use super::{documents::Document, finding::Finding, templates};
+use super::{
+    documents::{Document, all_objects},
+    finding::Finding,
+};
 use crate::{
     index::{Index, Key, NamespaceFact, ServiceFact},
     inject::{captured::allows_net_admin, services::Services},
@@ -41,7 +44,7 @@ impl ServiceLookup {
             let namespace = text("/metadata/namespace").unwrap_or(namespace);
             Some((Key::new(namespace, name), Arc::new(ServiceFact::parse(fact)?)))
         };
-        self.manifests.extend(templates::all_objects(documents).filter_map(service));
+        self.manifests.extend(all_objects(documents).filter_map(service));
     }
 
     pub(super) fn has_cluster(&self) -> bool {

@@ -5,24 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{documents::Document, labels};
-
-/// JSON pointers to the objects that a document holds: the items of a List, else the document itself.
-pub(super) fn objects(document: &Value) -> Vec<String> {
-    let is_list = document.get("kind").and_then(Value::as_str).is_some_and(|kind| kind.ends_with("List"));
-    match document.get("items").and_then(Value::as_array) {
-        Some(items) if is_list => (0..items.len()).map(|index| format!("/items/{index}")).collect(),
-        _ => vec![String::new()],
-    }
-}
-
-/// The objects of all documents.
-pub(super) fn all_objects(documents: &[Document]) -> impl Iterator<Item = &Value> {
-    documents.iter().flat_map(|document| {
-        let paths = objects(&document.value).into_iter();
-        paths.filter_map(|path| document.value.pointer(&path))
-    })
-}
+use super::labels;
 
 /// JSON pointers to the pods and pod templates of an object.
 pub(super) fn pods(object: &Value) -> Vec<String> {
