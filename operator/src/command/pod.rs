@@ -1,5 +1,4 @@
-//! `kubectl sidecar explain`: what became of a pod and why, what a new one would get, and what its sidecar says. It only needs the rights of its
-//! user, and says less where these are few.
+//! Explains one pod: what became of it, and what a new one would get.
 
 use std::{collections::BTreeMap, io::Write, sync::Arc};
 
@@ -12,10 +11,9 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::Value;
 
 use super::{
-    ExplainArgs, labels, limits, names as captured_names,
+    labels, limits, names as captured_names,
     services::ServiceLookup,
     status::{self, StatusError},
-    workload::{self, Named},
 };
 use crate::{
     index::Policies,
@@ -24,17 +22,7 @@ use crate::{
     webhook::PolicySource,
 };
 
-/// Explains one pod, or what the pods of a workload get, with the user's own access to the cluster.
-pub async fn explain_object(args: &ExplainArgs, out: impl Write) -> Result<(), StatusError> {
-    let named = Named::read(&args.object)?;
-    let (client, namespace) = status::connect(args.namespace.as_ref()).await?;
-    match named {
-        Named::Pod(name) => explain(&client, &namespace, name, out).await,
-        Named::Workload(kind, name) => workload::explain(&client, &namespace, kind, name, out).await,
-    }
-}
-
-async fn explain(
+pub(super) async fn explain(
     client: &Client,
     namespace: &str,
     name: &str,
