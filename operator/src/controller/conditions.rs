@@ -6,7 +6,8 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 
-use super::programmed::PENDING;
+/// The reason while sidecars are being asked, which is no news by itself.
+pub(super) const PENDING: &str = "Pending";
 
 /// Longest message of a condition; the API allows eight times as much.
 const LONGEST_MESSAGE: usize = 4096;

@@ -57,6 +57,7 @@ mod rollout;
 mod route_status;
 mod route_status_writer;
 mod status;
+mod status_patch;
 mod status_poller;
 mod sweep;
 #[cfg(test)]

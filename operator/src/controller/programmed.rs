@@ -2,14 +2,11 @@
 
 use crds::policy::{RolloutStatus, SidecarPolicyStatus};
 
-use super::conditions::{ConditionStatus, ConditionUpdate};
+use super::conditions::{ConditionStatus, ConditionUpdate, PENDING};
 use crate::{
     index::{Heard, SidecarReports, State},
     sidecars::DesiredConfig,
 };
-
-/// The reason while sidecars are being asked, which is no news by itself.
-pub(super) const PENDING: &str = "Pending";
 
 /// The reason where something does not work in sidecars.
 pub(super) const IMPAIRED: &str = "Impaired";

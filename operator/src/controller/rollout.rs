@@ -22,7 +22,7 @@ use kube::{
 use serde_json::json;
 use tracing::{info, warn};
 
-use super::{canary::Canary, status};
+use super::{canary::Canary, status_patch};
 use crate::{
     index::{Key, PolicyFact},
     inject::{Settings, bounds, rollout::wanted},
@@ -61,7 +61,7 @@ impl Rollouts {
         let before = fact.status().and_then(|status| status.rollout.as_ref());
         let Some(rollout) = &policy.spec.injection.rollout else {
             if before.is_some() {
-                status::apply(&self.client, fact, FIELD_MANAGER, &json!({})).await?;
+                status_patch::apply(&self.client, fact, FIELD_MANAGER, &json!({})).await?;
             }
             return Ok(None);
         };
@@ -83,7 +83,7 @@ impl Rollouts {
                     info!(policy = %fact.key, image, phase = ?after.phase, "the rollout of an image has a new phase")
                 }
             }
-            status::apply(&self.client, fact, FIELD_MANAGER, &json!({"rollout": after})).await?;
+            status_patch::apply(&self.client, fact, FIELD_MANAGER, &json!({"rollout": after})).await?;
         }
         Ok(is_tried(&after, image).then_some(POLL))
     }

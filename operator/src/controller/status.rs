@@ -9,21 +9,12 @@ use std::{
     time::Duration,
 };
 
-use crds::{
-    names,
-    policy::{ClusterSidecarPolicy, PodCounts, SidecarPolicy, SidecarPolicyStatus, conditions},
-};
-use k8s_openapi::{
-    api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::Condition, jiff::Timestamp,
-};
+use crds::policy::{PodCounts, SidecarPolicyStatus, conditions};
+use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Condition, jiff::Timestamp};
 use kube::{
-    Api, Client, Resource,
-    api::{Patch, PatchParams},
-    core::DeserializeGuard,
+    Client,
     runtime::events::{Event, EventType, Recorder, Reporter},
 };
-use serde::Serialize;
-use serde_json::json;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -32,6 +23,7 @@ use super::{
     apply::is_of_ending_namespace,
     conditions::{ConditionUpdates, conditions, transitions},
     evict::{not_allowed, replaced},
+    status_patch::{apply, reference},
 };
 use crate::{
     errors::in_words,
@@ -171,55 +163,6 @@ impl StatusWriter {
         {
             warn!(policy = %fact.key, error = in_words(&error), "an Event could not be written");
         }
-    }
-}
-
-/// Writes all fields of the status that this manager owns; those that it leaves out go. False if the policy itself is gone.
-pub(super) async fn apply(
-    client: &Client,
-    fact: &PolicyFact,
-    manager: &str,
-    status: &impl Serialize,
-) -> Result<bool, kube::Error> {
-    let policy = reference(fact);
-    let body = json!({
-        "apiVersion": policy.api_version,
-        "kind": policy.kind,
-        // The uid keeps the status off a policy of the same name that has come since.
-        "metadata": {"name": policy.name, "namespace": policy.namespace, "uid": fact.uid},
-        "status": status,
-    });
-    let (client, name) = (client.clone(), policy.name.unwrap_or_default());
-    let (parameters, body) = (PatchParams::apply(manager).force(), Patch::Apply(body));
-    let patched = match policy.namespace {
-        Some(namespace) => {
-            let api = Api::<DeserializeGuard<SidecarPolicy>>::namespaced(client, &namespace);
-            api.patch_status(&name, &parameters, &body).await.map(drop)
-        }
-        None => {
-            let api = Api::<DeserializeGuard<ClusterSidecarPolicy>>::all(client);
-            api.patch_status(&name, &parameters, &body).await.map(drop)
-        }
-    };
-    match patched {
-        Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(false),
-        patched => patched.map(|()| true),
-    }
-}
-
-/// The object that users wrote: for what a namespace has of the cluster, that of the cluster.
-fn reference(fact: &PolicyFact) -> ObjectReference {
-    let (kind, name, namespace) = match names::is_cluster_policy(&fact.key.name) {
-        Some(name) => (ClusterSidecarPolicy::kind(&()), name, None),
-        None => (SidecarPolicy::kind(&()), fact.key.name.as_str(), Some(fact.key.namespace.clone())),
-    };
-    ObjectReference {
-        api_version: Some(SidecarPolicy::api_version(&()).into_owned()),
-        kind: Some(kind.into_owned()),
-        name: Some(name.to_owned()),
-        namespace,
-        uid: Some(fact.uid.clone()),
-        ..ObjectReference::default()
     }
 }
 

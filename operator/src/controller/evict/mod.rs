@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::{cluster::EvictionResult, progress::Progress, record::Outcome, scene::Scene};
-use super::{counts::Difference, plan::OwnObjects, status};
+use super::{counts::Difference, plan::OwnObjects, status_patch};
 use crate::{
     index::{Index, Key, PolicyFact},
     inject::Settings,
@@ -295,7 +295,7 @@ impl Evictor {
             "" => (format!("{FIELD_MANAGER}-{}", policy.namespace), reported),
             _ => (FIELD_MANAGER.to_owned(), reported),
         };
-        let is_there = status::apply(&self.client, written, &manager, &status).await?;
+        let is_there = status_patch::apply(&self.client, written, &manager, &status).await?;
         progress.written.retain(|one| one.namespace != policy.namespace);
         progress.written.extend(of_namespace);
         Ok(is_there)

@@ -1,0 +1,65 @@
+//! Writes the fields of a policy's status that one manager owns. Client required.
+
+use crds::{
+    names,
+    policy::{ClusterSidecarPolicy, SidecarPolicy},
+};
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::{
+    Api, Client, Resource,
+    api::{Patch, PatchParams},
+    core::DeserializeGuard,
+};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::index::PolicyFact;
+
+/// Writes all fields of the status that this manager owns; those that it leaves out go. False if the policy itself is gone.
+pub(super) async fn apply(
+    client: &Client,
+    fact: &PolicyFact,
+    manager: &str,
+    status: &impl Serialize,
+) -> Result<bool, kube::Error> {
+    let policy = reference(fact);
+    let body = json!({
+        "apiVersion": policy.api_version,
+        "kind": policy.kind,
+        // The uid keeps the status off a policy of the same name that has come since.
+        "metadata": {"name": policy.name, "namespace": policy.namespace, "uid": fact.uid},
+        "status": status,
+    });
+    let (client, name) = (client.clone(), policy.name.unwrap_or_default());
+    let (parameters, body) = (PatchParams::apply(manager).force(), Patch::Apply(body));
+    let patched = match policy.namespace {
+        Some(namespace) => {
+            let api = Api::<DeserializeGuard<SidecarPolicy>>::namespaced(client, &namespace);
+            api.patch_status(&name, &parameters, &body).await.map(drop)
+        }
+        None => {
+            let api = Api::<DeserializeGuard<ClusterSidecarPolicy>>::all(client);
+            api.patch_status(&name, &parameters, &body).await.map(drop)
+        }
+    };
+    match patched {
+        Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(false),
+        patched => patched.map(|()| true),
+    }
+}
+
+/// The object that users wrote: for what a namespace has of the cluster, that of the cluster.
+pub(super) fn reference(fact: &PolicyFact) -> ObjectReference {
+    let (kind, name, namespace) = match names::is_cluster_policy(&fact.key.name) {
+        Some(name) => (ClusterSidecarPolicy::kind(&()), name, None),
+        None => (SidecarPolicy::kind(&()), fact.key.name.as_str(), Some(fact.key.namespace.clone())),
+    };
+    ObjectReference {
+        api_version: Some(SidecarPolicy::api_version(&()).into_owned()),
+        kind: Some(kind.into_owned()),
+        name: Some(name.to_owned()),
+        namespace,
+        uid: Some(fact.uid.clone()),
+        ..ObjectReference::default()
+    }
+}
