@@ -7,33 +7,20 @@ use std::{
 };
 
 use prometheus_client::{
-    encoding::{EncodeLabelSet, EncodeLabelValue},
+    encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family},
     registry::Registry,
 };
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{refusal::Refusal, signer::Signer};
+use super::{
+    refusal::{Cause, Refusal},
+    signer::Signer,
+};
 use crate::errors::in_words;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Why a certificate was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Cause {
-    Token,
-    Pod,
-    Request,
-    Busy,
-    ApiServer,
-    Authority,
-}
-
-impl Cause {
-    const ALL: [Self; 6] =
-        [Self::Token, Self::Pod, Self::Request, Self::Busy, Self::ApiServer, Self::Authority];
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByCause {

@@ -4,8 +4,9 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
+use prometheus_client::encoding::EncodeLabelValue;
 
-use super::{metrics::Cause, request::RequestError, signer::SignError};
+use super::{request::RequestError, signer::SignError};
 
 /// When to ask again, in seconds. Sidecars add their own jitter.
 const RETRY_AFTER: &str = "5";
@@ -36,6 +37,22 @@ pub(super) enum Refusal {
     ApiServer(#[source] Option<kube::Error>),
     #[error(transparent)]
     Sign(#[from] SignError),
+}
+
+/// Why a certificate was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
+pub(super) enum Cause {
+    Token,
+    Pod,
+    Request,
+    Busy,
+    ApiServer,
+    Authority,
+}
+
+impl Cause {
+    pub(super) const ALL: [Self; 6] =
+        [Self::Token, Self::Pod, Self::Request, Self::Busy, Self::ApiServer, Self::Authority];
 }
 
 impl Refusal {
