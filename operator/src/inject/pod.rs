@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use crds::names::{CONTAINER, annotations, volumes};
+use crds::names::{CONTAINER, REDIRECT_CONTAINER, annotations, volumes};
 use serde_json::{Map, Value};
 
-use super::{InjectError, captured::is_redirecting, overrides};
+use super::{InjectError, overrides};
 
 /// Written by kubelets on the API's copies of static pods, which cannot be changed.
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
+
+/// What the program is asked to do in the init container that leads connections to the sidecar.
+pub(super) const REDIRECT_COMMAND: &str = "redirect";
 
 #[derive(Debug)]
 pub(super) struct Pod<'a> {
@@ -128,6 +131,12 @@ pub(super) fn name(item: &Value) -> &str {
 /// Whether an injection adds the container.
 pub(super) fn is_ours(container: &Value) -> bool {
     name(container) == CONTAINER || is_redirecting(container)
+}
+
+/// Whether it is the init container that leads connections to the sidecar, and not one of the user's by that name.
+pub(super) fn is_redirecting(container: &Value) -> bool {
+    let command = || container.get("args")?.get(0)?.as_str();
+    name(container) == REDIRECT_CONTAINER && command() == Some(REDIRECT_COMMAND)
 }
 
 /// Whether the container has the mount that makes it the sidecar, whatever added it.

@@ -8,6 +8,7 @@
 pub(crate) mod names;
 mod obstacles;
 mod patch;
+mod present;
 mod redirect;
 #[cfg(test)]
 mod redirect_tests;
@@ -23,12 +24,9 @@ use crds::{
 };
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::present::{added_sysctl, host_aliases, is_own_alias};
 pub(crate) use self::redirect::{RedirectedServices, allows_net_admin, no_net_admin};
 use self::{obstacles::Obstacles, patch::FIRST_UNPRIVILEGED, redirect::FreePorts};
-pub(super) use self::{
-    patch::{added_sysctl, host_aliases, is_own_alias},
-    redirect::is_redirecting,
-};
 use super::{pod::Pod, services::Services, shape::Placement};
 
 /// What is captured in one pod, and what is not.

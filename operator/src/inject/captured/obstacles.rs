@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{
     LeftOut, Reason, Services,
     names::Name,
-    patch::{UNPRIVILEGED_PORTS, host_aliases, is_own_alias},
+    present::{UNPRIVILEGED_PORTS, host_aliases, is_own_alias, sysctl},
 };
 use crate::inject::{
     clash,
@@ -72,7 +72,7 @@ impl<'a> Obstacles<'a> {
             hosts: hosts(pod),
             memberships: memberships.collect(),
             namespace,
-            lowest_port: super::patch::sysctl(pod).and_then(|value| value.parse().ok()),
+            lowest_port: sysctl(pod).and_then(|value| value.parse().ok()),
         }
     }
 

@@ -16,13 +16,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Services, names::Name, obstacles::Obstacles};
-use crate::inject::pod::{Pod, name};
+use crate::inject::pod::{Pod, REDIRECT_COMMAND, is_redirecting, name};
 
 /// The one Pod Security Standard that lets a container have more capabilities.
 const PRIVILEGED: &str = "privileged";
-
-/// What the program is asked to do in the init container.
-const COMMAND: &str = "redirect";
 
 /// What a pod's annotation says: Services as `NAMESPACE/NAME`, with the addresses that lead to the sidecar.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,12 +107,6 @@ impl FreePorts {
     }
 }
 
-/// Whether it is the init container that leads connections to the sidecar, and not one of the user's by that name.
-pub(in crate::inject) fn is_redirecting(container: &Value) -> bool {
-    let command = || container.get("args")?.get(0)?.as_str();
-    name(container) == REDIRECT_CONTAINER && command() == Some(COMMAND)
-}
-
 /// The init container that writes the rules. It has image and amounts of the sidecar, so that it needs no more than the pod has.
 pub(super) fn container(sidecar: &Value, redirections: &[Redirection]) -> Value {
     json!({
@@ -140,6 +131,6 @@ pub(super) fn container(sidecar: &Value, redirections: &[Redirection]) -> Value 
 }
 
 pub(super) fn arguments(redirections: &[Redirection]) -> Value {
-    let own = [COMMAND.to_owned(), "--except-group".to_owned(), REDIRECTING_GROUP.to_string()];
+    let own = [REDIRECT_COMMAND.to_owned(), "--except-group".to_owned(), REDIRECTING_GROUP.to_string()];
     own.into_iter().chain(redirections.iter().map(Redirection::to_string)).collect()
 }

@@ -6,7 +6,7 @@ use crds::{
 };
 use serde_json::{Value, json};
 
-use super::{LeftOut, patch::UNPRIVILEGED_PORTS};
+use super::{LeftOut, present::UNPRIVILEGED_PORTS};
 use crate::inject::{
     Decision, Platform, Request, Settings, inject,
     services::{ServiceFact, Services},
