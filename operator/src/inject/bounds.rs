@@ -7,11 +7,8 @@ use crds::{
 use kube::ResourceExt;
 
 use super::{
-    InjectError, Platform, Settings,
-    error::shown,
-    pod_shape::PodShape,
-    rollout,
-    shape::{Placement, Shape},
+    InjectError, Platform, Settings, error::shown, placement::Placement, pod_shape::PodShape, rollout,
+    shape::Shape,
 };
 
 /// Empty ones allow everything.

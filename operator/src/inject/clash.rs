@@ -20,8 +20,8 @@ use serde_json::Value;
 
 use super::{
     InjectError,
+    placement::Placement,
     pod::{Pod, name},
-    shape::Placement,
 };
 
 /// Volumes that every injected pod gets, or may get by an edit of its policy. Those for files clash only where a policy has some.

@@ -10,9 +10,8 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::{
-    InjectError,
+    InjectError, placement,
     pod::{Pod, name, volume_mounts},
-    shape,
 };
 
 /// Volumes of these kinds are read-only, whatever a mount says.
@@ -68,7 +67,7 @@ pub(super) fn check(pod: &Pod<'_>, policy: &SidecarPolicy) -> Result<(), InjectE
     }
     let is_signalled =
         |file: &&FileSpec| file.settings.reload.as_ref().is_some_and(|reload| reload.signal.is_some());
-    let user = shape::user(policy);
+    let user = placement::user(policy);
     if !may_signal(pod, user)
         && let Some(file) = files.items.iter().find(is_signalled)
     {

@@ -16,6 +16,7 @@ mod files;
 pub mod limit_range;
 mod overrides;
 mod patch;
+mod placement;
 mod pod;
 pub mod pod_shape;
 pub mod quota;
@@ -42,6 +43,7 @@ pub use error::InjectError;
 use kube::ResourceExt;
 use limit_range::LimitRange;
 pub use patch::PatchOperation;
+use placement::Placement;
 use pod::Pod;
 use pod_shape::PodShape;
 use record::record;
@@ -49,7 +51,7 @@ pub(crate) use resources::{CPU_LIMIT, MEMORY_LIMIT};
 use select::Choice;
 use serde_json::Value;
 use services::Services;
-use shape::{Placement, Shape};
+use shape::Shape;
 
 /// The default container of `kubectl exec` and `logs`.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -342,7 +344,7 @@ fn whole(
     record.extend(captured.record().into_iter().filter_map(|(key, value)| Some((key, value?))));
     let mut patch = patch::annotations(pod, record);
     patch.extend(patch::label(pod, labels::KV_GROUP, &policy_label(&name)));
-    patch.extend(patch::volumes(pod, &shape, |_| true));
+    patch.extend(patch::volumes(pod, &shape.volumes, |_| true));
     patch.extend(patch::mounts(pod, &shape.shared()));
     if shape.gives_credentials {
         patch.extend(credentials::patch(pod));
@@ -350,7 +352,7 @@ fn whole(
     patch.extend(captured.patch(pod));
     shape.capture(captured);
     let redirecting = captured.redirecting(&shape.container);
-    patch.push(patch::container(pod, shape));
+    patch.push(patch::container(pod, shape.placement, shape.container));
     patch.extend(redirecting);
     Ok(Decision::Inject { policy: name, generation, patch, warnings })
 }
@@ -373,7 +375,7 @@ fn complete(
         patch = patch::annotations(pod, vec![(annotations::SERVICE_ACCOUNT, account.to_owned())]);
     }
     patch.extend(patch::label(pod, labels::KV_GROUP, &policy_label(&policy.name_any())));
-    patch.extend(patch::volumes(pod, shape, |volume| pod::mounts(sidecar, volume)));
+    patch.extend(patch::volumes(pod, &shape.volumes, |volume| pod::mounts(sidecar, volume)));
     // A sidecar from before the policy had files writes none, and an empty directory would only mislead.
     let mut shared = shape.shared();
     shared.retain(|(volume, _)| pod::mounts(sidecar, volume));

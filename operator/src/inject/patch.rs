@@ -4,8 +4,8 @@ use serde::{Serialize, Serializer, ser::SerializeStruct};
 use serde_json::{Value, json};
 
 use super::{
+    placement::Placement,
     pod::{self, Pod, name},
-    shape::{Placement, Shape},
 };
 
 /// One `add` operation; the type has no other.
@@ -49,22 +49,26 @@ pub(super) fn label(pod: &Pod<'_>, key: &str, value: &str) -> Option<PatchOperat
 }
 
 /// The container, at the front of its list.
-pub(super) fn container(pod: &Pod<'_>, shape: Shape) -> PatchOperation {
-    let list = match shape.placement {
+pub(super) fn container(pod: &Pod<'_>, placement: Placement, container: Value) -> PatchOperation {
+    let list = match placement {
         Placement::Native => "initContainers",
         Placement::Container => "containers",
     };
     match has_list(pod, list) {
-        true => add(&format!("/spec/{list}/0"), shape.container),
-        false => add(&format!("/spec/{list}"), Value::Array(vec![shape.container])),
+        true => add(&format!("/spec/{list}/0"), container),
+        false => add(&format!("/spec/{list}"), Value::Array(vec![container])),
     }
 }
 
 /// The volumes that are needed and that the pod does not have yet, at the end of its list.
-pub(super) fn volumes(pod: &Pod<'_>, shape: &Shape, is_needed: impl Fn(&str) -> bool) -> Vec<PatchOperation> {
+pub(super) fn volumes(
+    pod: &Pod<'_>,
+    volumes: &[(&str, Value)],
+    is_needed: impl Fn(&str) -> bool,
+) -> Vec<PatchOperation> {
     let is_missing =
         |volume: &str| is_needed(volume) && pod.volumes().iter().all(|other| name(other) != volume);
-    let missing = shape.volumes.iter().filter(|(name, _)| is_missing(name));
+    let missing = volumes.iter().filter(|(name, _)| is_missing(name));
     let missing: Vec<Value> = missing.map(|(_, volume)| volume.clone()).collect();
     if missing.is_empty() {
         return Vec::new();

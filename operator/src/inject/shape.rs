@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crds::{
     names::{self, ADMIN_PORT, CONTAINER, aws, identity, volumes},
-    policy::{Mode, SidecarPolicy, VolumeMount},
+    policy::{SidecarPolicy, VolumeMount},
 };
 use kube::ResourceExt;
 use serde::Serialize;
@@ -21,14 +21,13 @@ use super::{
     captured::{self, Captured},
     credentials, files,
     overrides::Overrides,
+    placement::{Placement, USER, placement, user},
     pod_shape::PodShape,
     resources::Amounts,
     rollout,
 };
 use crate::listeners::{SecretKeys, Secrets};
 
-/// User and group of the sidecar, those of the image.
-const USER: u32 = 65532;
 /// Seconds that a projected token is valid; the kubelet renews it after 80 % of that.
 const TOKEN_SECONDS: u64 = 3600;
 /// The same in releases without an identity. API servers take exactly this for the token that they mount themselves, and make it a year.
@@ -41,15 +40,6 @@ const LEAVE: [&str; 4] = ["/sidecar", "leave", "--state-dir", volumes::STATE_PAT
 
 /// Run when an ordinary container has started. The kubelet starts those after it only when this has ended, so that they find the sidecar ready.
 const WAIT: [&str; 4] = ["/sidecar", "wait", "--state-dir", volumes::STATE_PATH];
-
-/// Where the container goes, which decides how it starts and stops.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Placement {
-    /// First of the init containers, with `restartPolicy: Always`: the others can use it, and Jobs finish.
-    Native,
-    /// First of the ordinary containers: the kubelet starts it before the application's, but waits for none.
-    Container,
-}
 
 /// What is added to a pod.
 #[derive(Debug, Clone, PartialEq)]
@@ -265,20 +255,6 @@ impl Shape {
         };
         let bytes = serde_json::to_vec(&hashed).map_err(|_| InjectError::Encoding)?;
         Ok(hex::encode(&Sha256::digest(bytes)[..8]))
-    }
-}
-
-/// The user that the sidecar runs as.
-pub(super) fn user(policy: &SidecarPolicy) -> u32 {
-    policy.spec.injection.run_as_user.unwrap_or(USER)
-}
-
-/// The author of a policy with Native knows on which nodes the pod runs; Auto goes by the oldest of those that its selector allows.
-fn placement(policy: &SidecarPolicy, overrides: &Overrides, platform: Platform) -> Placement {
-    match overrides.mode.unwrap_or(policy.spec.injection.mode) {
-        Mode::Native => Placement::Native,
-        Mode::Auto if platform.native_sidecars => Placement::Native,
-        Mode::Auto | Mode::Container => Placement::Container,
     }
 }
 

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::present::{added_sysctl, host_aliases, is_own_alias};
 pub(crate) use self::redirect::{RedirectedServices, allows_net_admin, no_net_admin};
 use self::{obstacles::Obstacles, patch::FIRST_UNPRIVILEGED, redirect::FreePorts};
-use super::{pod::Pod, services::Services, shape::Placement};
+use super::{placement::Placement, pod::Pod, services::Services};
 
 /// What is captured in one pod, and what is not.
 #[derive(Debug, Clone, Default, PartialEq)]

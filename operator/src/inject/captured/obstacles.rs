@@ -16,8 +16,8 @@ use super::{
 };
 use crate::inject::{
     clash,
+    placement::Placement,
     pod::{Pod, name},
-    shape::Placement,
 };
 
 /// What in a pod keeps names from being captured.
