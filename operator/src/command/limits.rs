@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     index::{CpuQuotaFact, LimitRangeFact, Policies},
-    inject::{CPU_LIMIT, MEMORY_LIMIT, Settings, cluster::Cluster},
+    inject::{CPU_LIMIT, MEMORY_LIMIT, Settings, allowed::check_limit_range, cluster::Cluster},
     webhook::PolicySource,
 };
 
@@ -76,7 +76,7 @@ async fn of_ranges(client: &Client, ranges: Vec<LimitRange>, namespace: &str) ->
     };
     let settings = Settings::new("", "");
     let refused = |policy: &Arc<SidecarPolicy>| {
-        let error = range.check_policy(policy, &settings).err()?;
+        let error = check_limit_range(policy, range, &settings).err()?;
         Some(Finding::new(Mark::Bad, format!("policy {}: {error}", policy.name_any())))
     };
     let refused: Vec<Finding> = policies.iter().filter_map(refused).collect();

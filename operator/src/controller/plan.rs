@@ -24,7 +24,7 @@ use super::{
 use crate::{
     identity,
     index::{Index, Key, Kind, PolicyFact},
-    inject::{InjectError, Settings, bounds, select},
+    inject::{InjectError, Settings, allowed::check_bounds, select},
     resolve::{
         Resolution, consents,
         former::{Retained, keep},
@@ -104,7 +104,7 @@ fn plan_readable(
     former: Option<&Former>,
 ) -> Plan {
     let count = |desired| counts::count(&fact.key, policy, index, &context.settings, desired);
-    if let Err(error @ InjectError::Bound { .. }) = bounds::check(policy, &context.settings) {
+    if let Err(error @ InjectError::Bound { .. }) = check_bounds(policy, &context.settings) {
         return refused("OutOfBounds", error.to_string(), count(None));
     }
     let mut resolution = resolve(&fact.key, policy, index, &context.settings.cluster_domain);
@@ -332,7 +332,7 @@ fn accepted(
 /// What to say of a policy of the cluster while no namespace has pods for it.
 pub(super) fn unused(fact: &PolicyFact, context: &PlanContext) -> Report {
     let refusal = match &fact.policy {
-        Ok(policy) => match bounds::check(policy, &context.settings) {
+        Ok(policy) => match check_bounds(policy, &context.settings) {
             Err(error @ InjectError::Bound { .. }) => Some(("OutOfBounds", error.to_string())),
             _ => None,
         },

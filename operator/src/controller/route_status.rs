@@ -8,7 +8,7 @@ use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Condition, jiff::Timestamp}
 use super::conditions::{ConditionStatus, ConditionUpdate, condition};
 use crate::{
     index::{CONTROLLER_NAME, Index, ParentRef, ParentStatus, RouteFact, RouteId},
-    inject::{InjectError, Settings, bounds},
+    inject::{InjectError, Settings, allowed::check_bounds},
     resolve::{
         resolve,
         routes::{NO_PARENT, Refusal, RouteReport},
@@ -33,7 +33,7 @@ pub(super) fn statuses(index: &Index, settings: &Settings, now: Timestamp) -> Ve
         let Some(fact) = index.policy(&key) else { continue };
         let Ok(policy) = &fact.policy else { continue };
         // Its sidecars keep what they have.
-        let is_out_of_bounds = matches!(bounds::check(policy, settings), Err(InjectError::Bound { .. }));
+        let is_out_of_bounds = matches!(check_bounds(policy, settings), Err(InjectError::Bound { .. }));
         if is_out_of_bounds || fact.status().is_some_and(is_refused) {
             continue;
         }

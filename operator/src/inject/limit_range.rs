@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crds::{policy::SidecarPolicy, units::Quantity};
+use crds::units::Quantity;
 use k8s_openapi::{api::core::v1, apimachinery::pkg::api::resource::Quantity as Amount};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{InjectError, Platform, Settings, bounds::Bounds, pod_shape::PodShape, rollout, shape::Shape};
+use super::{InjectError, bounds::Bounds};
 
 /// All LimitRanges of a namespace together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -85,14 +85,6 @@ impl LimitRange {
     /// The nearest amount of memory that fits.
     pub(super) fn memory(self, amount: Quantity) -> Quantity {
         self.memory.nearest(amount, BYTE)
-    }
-
-    /// Whether pods without overrides may have what the policy says.
-    pub fn check_policy(self, policy: &SidecarPolicy, settings: &Settings) -> Result<(), InjectError> {
-        let pod_shape = PodShape { limit_range: self, ..PodShape::default() };
-        let image = rollout::wanted(policy, settings);
-        let shape = Shape::new(policy, &BTreeMap::new(), &pod_shape, Platform::NEW, image, settings)?;
-        self.check(&shape.container)
     }
 
     /// Fails when the API server would refuse the sidecar's container.

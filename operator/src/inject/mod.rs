@@ -4,6 +4,7 @@
 //! patch only adds, so that no field of the user's can be lost, whether this release knows it or not. Injecting twice is
 //! injecting once: what a former pass recorded is kept, and only what has gone since is added.
 
+pub mod allowed;
 pub mod bounds;
 pub(crate) mod captured;
 mod clash;
@@ -242,7 +243,7 @@ fn opted_in(
         files::check(pod, &policy)?;
         let (pod_shape, image) = (PodShape::recorded(&annotations), rollout::image(&policy, settings, uid));
         let shape = Shape::new(&policy, &annotations, &pod_shape, platform, image, settings)?;
-        bounds::within(&policy, &shape, settings)?;
+        allowed::within_bounds(&policy, &shape, settings)?;
         platform.limit_range.check(container)?;
         // A pod that was changed since gets the same refusals; the first pass has returned the warnings.
         clash::network(pod, &policy, shape.placement)?;
@@ -267,7 +268,7 @@ fn opted_in(
     let pod_shape = PodShape::of(pod, platform);
     let image = rollout::image(&policy, settings, uid);
     let shape = Shape::new(&policy, &annotations, &pod_shape, platform, image, settings)?;
-    bounds::within(&policy, &shape, settings)?;
+    allowed::within_bounds(&policy, &shape, settings)?;
     platform.limit_range.check(&shape.container)?;
     let mut warnings = clash::network(pod, &policy, shape.placement)?;
     if shape.placement == Placement::Container && pod.ends() && !policy.spec.injection.watch_own_pod {
