@@ -1,12 +1,45 @@
 //! Policies as users wrote them -> as the pods of one namespace have them: listeners get what they leave out from the policies of the cluster
 //! that have defaults. No client required.
 
-use std::sync::Arc;
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use crds::policy::{HttpDefaults, SidecarPolicy};
 
 use super::policy_facts::ClusterPolicyFact;
 use crate::{inject::select::rank, webhook::PolicyList};
+
+/// The policies of each namespace, by the stamps of what they were made of.
+#[derive(Default)]
+pub(super) struct Effective(Mutex<HashMap<String, (Stamps, PolicyList)>>);
+
+/// Numbers that are others once something has changed.
+pub(super) type Stamps = [u64; 3];
+
+impl Effective {
+    pub(super) fn get(
+        &self,
+        namespace: &str,
+        stamps: Stamps,
+        make: impl FnOnce() -> PolicyList,
+    ) -> PolicyList {
+        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, made)) = lock().get(namespace).filter(|(then, _)| *then == stamps) {
+            return Arc::clone(made);
+        }
+        // Others may make the same meanwhile: an admission waits for no lock.
+        let made = make();
+        lock().insert(namespace.to_owned(), (stamps, Arc::clone(&made)));
+        made
+    }
+
+    /// Drops what belongs to a namespace that is gone.
+    pub(crate) fn forget(&self, namespace: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(namespace);
+    }
+}
 
 /// The policies that pods of a namespace can get: its own, and those of the cluster that select it. Those that cannot be read have a stand-in.
 pub(super) fn effective<'a>(

@@ -12,6 +12,7 @@ mod owned;
 mod pods_by_policy;
 mod policies;
 mod policy_facts;
+mod recount;
 mod reports;
 mod routes;
 mod services;

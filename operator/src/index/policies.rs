@@ -1,15 +1,12 @@
 //! Policies as the pods of a namespace have them: its own, those of the cluster that are for it, and several in one sidecar. No client required.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use crds::{names, policy::SidecarPolicy};
 
 use super::{
     cache::Key,
-    effective::effective,
+    effective::{Stamps, effective},
     policy_facts::{ClusterPolicyFact, PolicyFact},
     watched::Index,
 };
@@ -20,31 +17,6 @@ use crate::{
     },
     webhook::PolicyList,
 };
-
-/// The policies of each namespace, by the stamps of what they were made of.
-#[derive(Default)]
-pub(super) struct Effective(Mutex<HashMap<String, (Stamps, PolicyList)>>);
-
-/// Numbers that are others once something has changed.
-pub(super) type Stamps = [u64; 3];
-
-impl Effective {
-    fn get(&self, namespace: &str, stamps: Stamps, make: impl FnOnce() -> PolicyList) -> PolicyList {
-        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, made)) = lock().get(namespace).filter(|(then, _)| *then == stamps) {
-            return Arc::clone(made);
-        }
-        // Others may make the same meanwhile: an admission waits for no lock.
-        let made = make();
-        lock().insert(namespace.to_owned(), (stamps, Arc::clone(&made)));
-        made
-    }
-
-    /// Drops what belongs to a namespace that is gone.
-    pub(crate) fn forget(&self, namespace: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(namespace);
-    }
-}
 
 impl Index {
     /// A policy as the pods of a namespace have it, or several in one sidecar. One of the cluster is there while it is for the namespace and

@@ -10,10 +10,10 @@ use tokio::sync::Notify;
 
 use super::{
     cache::{Cache, Key},
+    effective::Effective,
     facts::{CpuQuotaFact, LimitRangeFact, NamespaceFact, NodeFact, OwnedFact, PodFact, ServiceFact},
     owned::{self, Kind},
     pods_by_policy::PodsByNamespace,
-    policies::Effective,
     policy_facts::{ClusterPolicyFact, PolicyFact},
     reports::SidecarReports,
     routes::{GrantFact, RouteFact},
