@@ -6,6 +6,8 @@ mod cache;
 mod changes;
 mod effective;
 mod facts;
+mod follow;
+mod follow_gateway;
 mod guarded;
 mod observe;
 mod owned;
@@ -15,6 +17,7 @@ mod policy_facts;
 mod recount;
 mod reports;
 mod routes;
+mod routing;
 mod services;
 mod source;
 #[cfg(test)]
@@ -27,9 +30,10 @@ pub use cache::{Cache, Change, Key};
 pub use facts::{
     CpuQuotaFact, LimitRangeFact, NamespaceFact, NodeFact, OwnedFact, PodFact, PortFact, ServiceFact,
 };
+pub(crate) use follow::follow;
 pub use guarded::{Guarded, Unreadable};
 pub use observe::watches;
-pub(crate) use observe::{UNFINISHED, follow, ours};
+pub(crate) use observe::{UNFINISHED, ours};
 pub use owned::Kind;
 pub(crate) use owned::{Digest, config_map_digest, role_binding_digest, role_digest, service_digest};
 pub use policy_facts::{ClusterPolicyFact, PolicyFact};

@@ -1,49 +1,37 @@
 //! API server -> watches -> index. Client required.
 //!
-//! A watch that fails is tried again with back-off, and the last complete list serves meanwhile. Runs in every replica: the
-//! webhook reads policies, nodes and quotas from here, and a replica that begins to lead has it all.
+//! Runs in every replica: the webhook reads policies, nodes and quotas from here, and a replica that begins to lead has it all.
 
-use std::{fmt::Debug, future::pending, pin::pin, sync::Arc};
+use std::sync::Arc;
 
 use crds::{
     names::labels,
     policy::{ClusterSidecarPolicy, SidecarPolicy},
 };
-use futures::{FutureExt, StreamExt, future::BoxFuture};
+use futures::{FutureExt, future::BoxFuture};
 use k8s_openapi::api::{
     core::v1::{ConfigMap, LimitRange, Namespace, Node, Pod, ResourceQuota, Service},
     rbac::v1::{Role, RoleBinding},
 };
 use kube::{
-    Api, Client, Resource, ResourceExt,
+    Client, ResourceExt,
     core::PartialObjectMeta,
-    runtime::{
-        WatchStreamExt,
-        watcher::{self, Event, InitialListStrategy, watcher},
-    },
+    runtime::watcher::{self, Event},
 };
-use serde::de::DeserializeOwned;
-use tracing::warn;
 
 use super::{
-    cache::{Key, slim},
+    cache::Key,
     facts::{CpuQuotaFact, LimitRangeFact, NamespaceFact, NodeFact, OwnedFact, ServiceFact},
+    follow::{follow, follow_until},
+    follow_gateway::{follow_grants, follow_routes},
     guarded::Guarded,
     owned::Kind,
     policy_facts::{ClusterPolicyFact, PolicyFact},
-    routes::{follow_grants, follow_routes},
     watched::Index,
 };
-use crate::{errors::in_words, watches::Pauses};
 
 /// Selects the pods that have not finished: the phase is not in a pod's metadata, but the API server knows it.
 pub(crate) const UNFINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed";
-
-/// After this time the API server ends a watch, which is then resumed: one whose connection is silently dead is found soon after.
-const WATCH_SECONDS: u32 = 120;
-
-/// Kinds that a cluster may lack, or whose absence changes little. One that is not there, or not shown, counts as listed.
-const OPTIONAL: [&str; 3] = ["clustersidecarpolicies", "resourcequotas", "limitranges"];
 
 /// Nodes are large objects of which one line is read.
 const NODES_PER_PAGE: u32 = 100;
@@ -134,147 +122,9 @@ fn follow_pods(client: &Client, config: watcher::Config, index: &Arc<Index>) -> 
     .boxed()
 }
 
-/// Passes the events of a watch to `take`, for as long as it is polled.
-pub(crate) fn follow<K>(
-    client: &Client,
-    config: watcher::Config,
-    index: &Arc<Index>,
-    take: impl Fn(&Index, Event<K>) + Send + 'static,
-) -> BoxFuture<'static, ()>
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    follow_until(client, config, index, take, |_| pending().boxed())
-}
-
-/// The same, which begins with another list whenever `relist` is ready.
-fn follow_until<K>(
-    client: &Client,
-    config: watcher::Config,
-    index: &Arc<Index>,
-    take: impl Fn(&Index, Event<K>) + Send + 'static,
-    relist: impl Fn(&Index) -> BoxFuture<'_, ()> + Send + 'static,
-) -> BoxFuture<'static, ()>
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    follow_with(client, config, index, take, relist, false).map(drop).boxed()
-}
-
-/// Why there is no watch of a kind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Withheld {
-    /// The API server has no such kind.
-    Unknown,
-    Forbidden,
-}
-
-/// Passes the events of a watch to `take` until the API server does not have the kind, or does not show it.
-pub(super) async fn follow_while_there<K>(
-    client: &Client,
-    index: &Arc<Index>,
-    take: impl Fn(&Index, Event<K>) + Send + 'static,
-) -> Withheld
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    let config = watcher::Config::default();
-    follow_with(client, config, index, take, |_| pending().boxed(), true).await
-}
-
-/// `ends`: returns where the kind is withheld, and does not try again.
-fn follow_with<K>(
-    client: &Client,
-    config: watcher::Config,
-    index: &Arc<Index>,
-    take: impl Fn(&Index, Event<K>) + Send + 'static,
-    relist: impl Fn(&Index) -> BoxFuture<'_, ()> + Send + 'static,
-    ends: bool,
-) -> BoxFuture<'static, Withheld>
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    let (index, watch) = (Arc::clone(index), index.source.watch(Some(K::plural(&()))));
-    let api = Api::<K>::all(watch.client(client));
-    async move {
-        // One object after the other from the API server's cache: neither side holds a whole list.
-        let mut config = config.streaming_lists().timeout(WATCH_SECONDS);
-        let (mut is_broken, mut is_listed) = (false, false);
-        loop {
-            let mut events = pin!(watcher(api.clone(), config.clone()).backoff(Pauses::default()));
-            let mut again = relist(&index);
-            loop {
-                let event = tokio::select! {
-                    event = events.next() => event,
-                    () = &mut again => break,
-                };
-                match event {
-                    None => break,
-                    Some(Ok(event)) => {
-                        let goes_on = !matches!(event, Event::Init | Event::InitApply(_));
-                        is_listed |= goes_on;
-                        take(&index, slim(event));
-                        if goes_on && std::mem::take(&mut is_broken) {
-                            watch.goes_on();
-                        }
-                    }
-                    Some(Err(error)) if streams(&config) && is_refused(&error) => {
-                        config.initial_list_strategy = InitialListStrategy::ListWatch;
-                        break;
-                    }
-                    Some(Err(error)) => {
-                        let withheld = withheld(&error);
-                        if let Some(withheld) = withheld.filter(|_| ends) {
-                            watch.goes_on();
-                            return withheld;
-                        }
-                        let is_optional = OPTIONAL.contains(&&*K::plural(&()));
-                        if !(is_optional && withheld.is_some()) {
-                            is_broken = true;
-                            watch.breaks();
-                        } else {
-                            if std::mem::take(&mut is_broken) {
-                                watch.goes_on();
-                            }
-                            if !std::mem::replace(&mut is_listed, true) {
-                                take(&index, Event::Init);
-                                take(&index, Event::InitDone);
-                            }
-                        }
-                        warn!(resource = %K::plural(&()), error = in_words(&error), "watch failed, trying again");
-                    }
-                }
-            }
-        }
-    }
-    .boxed()
-}
-
-fn streams(config: &watcher::Config) -> bool {
-    config.initial_list_strategy == InitialListStrategy::StreamingList
-}
-
-/// Whether the API server responds and does not show this kind.
-fn withheld(error: &watcher::Error) -> Option<Withheld> {
-    let (watcher::Error::InitialListFailed(error) | watcher::Error::WatchStartFailed(error)) = error else {
-        return None;
-    };
-    // By the code: of a kind that is not there the API server speaks in plain text, which has no reason.
-    match error {
-        kube::Error::Api(status) if status.code == 404 => Some(Withheld::Unknown),
-        kube::Error::Api(status) if status.code == 403 => Some(Withheld::Forbidden),
-        _ => None,
-    }
-}
-
-/// Whether the API server does not know lists that come as a watch, as those before 1.34 by default.
-fn is_refused(error: &watcher::Error) -> bool {
-    matches!(error, watcher::Error::WatchStartFailed(kube::Error::Api(status)) if status.is_invalid() || status.code == 400)
-}
-
 #[cfg(test)]
 mod tests {
-    use std::{convert::Infallible, time::Duration};
+    use std::{convert::Infallible, future::pending, time::Duration};
 
     use hyper::{Request, Response, StatusCode};
     use kube::client::Body;

@@ -10,11 +10,8 @@ use serde::de::DeserializeOwned;
 use tracing::{debug, warn};
 
 use super::{
-    RouteFact, RouteKind, RouteObject,
-    grant::{GrantFact, GrantObject},
-};
-use crate::index::{
-    observe::{Withheld, follow_while_there},
+    follow::{Withheld, follow_while_there},
+    routes::{GrantFact, GrantObject, RouteFact, RouteKind, RouteObject},
     watched::Index,
 };
 
@@ -22,10 +19,7 @@ use crate::index::{
 const AGAIN: Duration = Duration::from_secs(60);
 
 /// Follows HTTPRoutes, or GRPCRoutes where `GRPC` is true, for as long as the process lives.
-pub(in crate::index) fn follow_routes<const GRPC: bool>(
-    client: &Client,
-    index: &Arc<Index>,
-) -> BoxFuture<'static, ()> {
+pub(super) fn follow_routes<const GRPC: bool>(client: &Client, index: &Arc<Index>) -> BoxFuture<'static, ()> {
     let kind = if GRPC { RouteKind::Grpc } else { RouteKind::Http };
     let take = move |index: &Index, event: Event<DeserializeGuard<RouteObject<GRPC>>>| {
         let changes = index.routes(kind).take(event, RouteFact::parse);
@@ -35,7 +29,7 @@ pub(in crate::index) fn follow_routes<const GRPC: bool>(
 }
 
 /// Follows ReferenceGrants in the same way.
-pub(in crate::index) fn follow_grants(client: &Client, index: &Arc<Index>) -> BoxFuture<'static, ()> {
+pub(super) fn follow_grants(client: &Client, index: &Arc<Index>) -> BoxFuture<'static, ()> {
     let take = |index: &Index, event: Event<DeserializeGuard<GrantObject>>| {
         let changes = index.grants.take(event, GrantFact::parse);
         index.grants_changed(&changes);
