@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     discovery::{Endpoints, IssuerError, LEEWAY, LIMIT, MOST, discover},
-    refusal::{Asked, Refusal},
+    refusal::{Grant, Refusal},
     registration::Client,
 };
 use crate::{
@@ -128,7 +128,7 @@ impl Issuer {
             ("code_verifier", &code.verifier),
         ];
         let (tokens, clock) =
-            tokens(&endpoints, question(&endpoints, client, &form, LIMIT), Asked::Code).await?;
+            tokens(&endpoints, question(&endpoints, client, &form, LIMIT), Grant::Code).await?;
         let Some(token) = &tokens.id_token else {
             return Err(unusable("the issuer gives no ID token; check scopes"));
         };
@@ -152,7 +152,7 @@ impl Issuer {
         let endpoints = self.find(&client.id).await?;
         let form = [("grant_type", "refresh_token"), ("refresh_token", refresh_token)];
         let question = question(&endpoints, client, &form, LONGEST_REFRESH);
-        let (tokens, clock) = tokens(&endpoints, question, Asked::RefreshToken).await?;
+        let (tokens, clock) = tokens(&endpoints, question, Grant::RefreshToken).await?;
         // The new refresh token may be the only one that is good now: whatever fails from here on does not lose it.
         let mut is_partial = false;
         let mut note = |error: IssuerError| {
@@ -210,7 +210,7 @@ fn question(endpoints: &Endpoints, client: &Client, form: &[(&str, &str)], limit
 async fn tokens(
     endpoints: &Endpoints,
     question: RequestSpec,
-    asked: Asked,
+    grant: Grant,
 ) -> Result<(Tokens, Option<u64>), IssuerError> {
     let (remote, url) = (&endpoints.token, endpoints.token.url());
     let response = remote.send(question).await.map_err(|error| unusable(format!("{url}: {error}")))?;
@@ -222,7 +222,7 @@ async fn tokens(
             return Ok((tokens, time));
         }
     } else if let Some(refusal) = Refusal::parse(response.status(), response.body()) {
-        return Err(refusal.meaning(url, asked));
+        return Err(refusal.meaning(url, grant));
     }
     let kind = header(header::CONTENT_TYPE).unwrap_or("something").to_owned();
     let status = response.status();

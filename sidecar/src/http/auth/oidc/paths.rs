@@ -36,7 +36,7 @@ pub(in crate::http::auth) enum OwnPath {
     /// Tells a proxy whether a request has a user.
     Auth,
     /// The same at all other paths, where there is no application. A browser is sent to log in.
-    Asked,
+    ForwardAuth,
     /// A text for all.
     Page(&'static str),
 }
@@ -57,7 +57,7 @@ impl Login {
             _ => {
                 let settings = self.as_oauth2_proxy()?;
                 let page = oauth2_proxy::page(path).map(OwnPath::Page);
-                page.or_else(|| settings.status.map(|_| OwnPath::Asked))
+                page.or_else(|| settings.status.map(|_| OwnPath::ForwardAuth))
             }
         }
     }
@@ -81,7 +81,7 @@ impl Login {
                 Ok(target) => self.sign_out(visit, target),
                 Err(response) => response,
             }),
-            OwnPath::UserInfo | OwnPath::Auth | OwnPath::Asked => match self.find(visit) {
+            OwnPath::UserInfo | OwnPath::Auth | OwnPath::ForwardAuth => match self.find(visit) {
                 Found::Nothing(_) => return None,
                 Found::Wait(renewal) => Checked::Wait(renewal),
                 Found::User(user) if !user.is_allowed(rules) => {
@@ -113,8 +113,8 @@ impl Login {
         visit: &Visit<'_>,
     ) -> Checked<'static> {
         match path {
-            OwnPath::Asked if visit.public => Checked::responded(self.agreed(path, String::new())),
-            OwnPath::Asked if Self::is_navigation(visit) => self.start_from(visit),
+            OwnPath::ForwardAuth if visit.public => Checked::responded(self.agreed(path, String::new())),
+            OwnPath::ForwardAuth if Self::is_navigation(visit) => self.start_from(visit),
             _ => Checked::refused(Refusal::Unauthorized {
                 wanted: WANTED.to_owned(),
                 challenge: CHALLENGE.to_owned(),
@@ -191,8 +191,8 @@ impl Login {
     /// What a proxy gets for a request that may go on.
     fn agreed(&self, path: OwnPath, lines: String) -> OwnResponse {
         let status = self.as_oauth2_proxy().and_then(|settings| settings.status);
-        let status = status.filter(|_| path == OwnPath::Asked);
-        let body = if path == OwnPath::Asked { "Authenticated" } else { "" };
+        let status = status.filter(|_| path == OwnPath::ForwardAuth);
+        let body = if path == OwnPath::ForwardAuth { "Authenticated" } else { "" };
         OwnResponse {
             status: status
                 .and_then(|status| StatusCode::from_u16(status).ok())

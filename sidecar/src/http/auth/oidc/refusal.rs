@@ -5,9 +5,9 @@ use serde::Deserialize;
 
 use super::discovery::IssuerError;
 
-/// What the token endpoint was asked about.
+/// What the token endpoint gets in exchange for tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum Grant {
     /// Which any client may have invented.
     Code,
     /// Which the issuer has given out.
@@ -31,7 +31,7 @@ impl Refusal {
     }
 
     /// `url` is that of the token endpoint.
-    pub(super) fn meaning(self, url: &str, asked: Asked) -> IssuerError {
+    pub(super) fn meaning(self, url: &str, grant: Grant) -> IssuerError {
         let Self { status, error, error_description } = self;
         let text = format!("{error} {error_description}");
         let text = text.trim_end();
@@ -44,7 +44,7 @@ impl Refusal {
             "invalid_client" | "unauthorized_client" => {
                 format!("{url} does not accept the client ({error}); correct client-id and client-secret")
             }
-            "unsupported_grant_type" | "invalid_scope" if asked == Asked::RefreshToken => {
+            "unsupported_grant_type" | "invalid_scope" if grant == Grant::RefreshToken => {
                 format!("{url} refreshes no session ({text}); correct the client's settings at the issuer")
             }
             // Not only invalid_grant: Dex says invalid_request of a refresh token that has expired or was revoked, and others have their own
@@ -78,14 +78,14 @@ mod tests {
             (400, "invalid_request", true, true),
             (401, "token_inactive", true, true),
         ] {
-            let is_refused = |asked| {
+            let is_refused = |grant| {
                 let body = format!(r#"{{"error": "{error}", "error_description": "why"}}"#);
                 let refusal = Refusal::parse(StatusCode::from_u16(status).unwrap(), body.as_bytes());
-                let meaning = refusal.unwrap().meaning("https://a/token", asked);
+                let meaning = refusal.unwrap().meaning("https://a/token", grant);
                 assert!(meaning.to_string().contains(error), "{meaning}");
                 matches!(meaning, IssuerError::Refused(_))
             };
-            let ends = [is_refused(Asked::RefreshToken), is_refused(Asked::Code)];
+            let ends = [is_refused(Grant::RefreshToken), is_refused(Grant::Code)];
             assert_eq!(ends, [ends_session, ends_login], "{status} {error}");
         }
     }
