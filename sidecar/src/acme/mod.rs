@@ -33,7 +33,7 @@ use history::History;
 use order::{CertificateOrder, Challenges};
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use rustls::{client::verify_server_name, pki_types::ServerName, server::ParsedCertificate};
-use storage::{Kept, Storage};
+use storage::{HostState, Storage};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -156,7 +156,7 @@ impl CertificateManager {
     async fn look_after(&self, host: &Host) -> Result<Option<String>, AcmeError> {
         let storage = Storage::of(&host.settings, &host.name);
         // Another sidecar of the machine sees to it: what is known here stays as it is.
-        let Some(Kept { certificate, mut history, lock: _lock }) = storage.open().await? else {
+        let Some(HostState { certificate, mut history, lock: _lock }) = storage.open().await? else {
             return Ok(self.problems_held().get(host.name.as_str()).cloned());
         };
         let directories = || host.settings.directories();

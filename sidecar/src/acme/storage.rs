@@ -35,7 +35,7 @@ pub(super) struct Storage {
 }
 
 /// What is kept of one host. No other sidecar orders certificates of this directory while this is held.
-pub(super) struct Kept {
+pub(super) struct HostState {
     /// None where there is none that can be used.
     pub(super) certificate: Option<IssuedCertificate>,
     pub(super) history: History,
@@ -51,11 +51,11 @@ impl Storage {
     }
 
     /// Makes the directory where it is missing. None while another sidecar has the lock.
-    pub(super) async fn open(&self) -> Result<Option<Kept>, AcmeError> {
+    pub(super) async fn open(&self) -> Result<Option<HostState>, AcmeError> {
         let storage = self.clone();
         let open = move || {
             let lock = storage.lock()?;
-            Ok(lock.map(|lock| Kept {
+            Ok(lock.map(|lock| HostState {
                 certificate: storage.certificate(),
                 history: load(&storage.history_file()).unwrap_or_default(),
                 lock,
