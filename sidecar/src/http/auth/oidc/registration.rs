@@ -12,8 +12,8 @@ use crate::{
 };
 
 pub(super) struct Registration {
-    id: WatchedFile<Word>,
-    secret: WatchedFile<Word>,
+    id: WatchedFile<Credential>,
+    secret: WatchedFile<Credential>,
     cookie_secrets: WatchedFile<Seals>,
     /// The same, with what seals while they are being replaced.
     seals: ArcSwap<Seals>,
@@ -27,9 +27,9 @@ pub(super) struct Client {
 }
 
 /// The one word of a file.
-struct Word(String);
+struct Credential(String);
 
-impl Content for Word {
+impl Content for Credential {
     const MOST: u64 = 4096;
 
     fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem> {
