@@ -9,7 +9,7 @@ use crate::net::Listens;
 /// Listeners by their ports and paths. One may be there several times, for each of its backend sets.
 #[derive(Debug, Default)]
 pub(super) struct ListenerMap {
-    listeners: HashMap<Key, Vec<Entry>>,
+    listeners: HashMap<Key, Vec<CountedListener>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -23,7 +23,7 @@ enum Key {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CountedListener {
     listener: Listens,
     count: usize,
 }
@@ -33,7 +33,7 @@ impl ListenerMap {
         let entries = self.listeners.entry(Key::of(&listener.address, listener.datagrams)).or_default();
         match entries.iter_mut().find(|entry| entry.listener == *listener) {
             Some(entry) => entry.count += 1,
-            None => entries.push(Entry { listener: listener.clone(), count: 1 }),
+            None => entries.push(CountedListener { listener: listener.clone(), count: 1 }),
         }
     }
 
