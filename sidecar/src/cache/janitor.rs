@@ -19,7 +19,7 @@ use super::{
     bucket::{Bucket, Condition},
     extents::PieceName,
     index::GRACE,
-    listed::{Listed, ListedPiece},
+    listed::{ListedObject, ListedPiece},
     metrics::Evicted,
     store::{AT_A_TIME, Store, TURN},
     touched::{LONGEST_NOTE, NOTES},
@@ -135,7 +135,7 @@ impl Janitor {
         self.clear_former(bucket).await?;
         let last_read = self.last_read(bucket).await?;
         let now = now();
-        let age = |listed: &Listed| {
+        let age = |listed: &ListedObject| {
             let used = listed.modified.max(i64::from(last_read.of(listed.key)) * 60);
             u32::try_from((now - used) / 60).unwrap_or(0)
         };
@@ -173,10 +173,10 @@ impl Janitor {
     async fn tidy(
         &self,
         bucket: &Bucket,
-        mut listed: Listed,
+        mut listed: ListedObject,
         before: &Turn,
         now: i64,
-    ) -> Result<Listed, StoreError> {
+    ) -> Result<ListedObject, StoreError> {
         let grace = GRACE.cast_signed();
         let is_old = |modified: i64| modified + grace < now;
         // What has not changed since was looked at in the last turn.
@@ -201,7 +201,7 @@ impl Janitor {
         listed.bytes -= useless.iter().map(|piece| piece.size).sum::<u64>();
         if listed.is_only_index() && is_old(listed.modified) {
             self.0.delete(bucket, vec![bucket.index_of(listed.key)]).await?;
-            listed = Listed { has_index: false, bytes: 0, ..listed };
+            listed = ListedObject { has_index: false, bytes: 0, ..listed };
         }
         Ok(listed)
     }

@@ -10,7 +10,7 @@ use super::{
 
 /// All that is stored of one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Listed {
+pub(super) struct ListedObject {
     pub(super) key: Key,
     pub(super) has_index: bool,
     pub(super) pieces: Vec<ListedPiece>,
@@ -28,7 +28,7 @@ pub(super) struct ListedPiece {
     pub(super) modified: i64,
 }
 
-impl Listed {
+impl ListedObject {
     fn new(key: Key) -> Self {
         Self { key, has_index: false, pieces: Vec::new(), bytes: 0, modified: 0 }
     }
@@ -52,15 +52,15 @@ impl Listed {
 
 impl Bucket {
     /// All objects of the cache, page by page. What else is in the bucket is left out.
-    pub(super) fn listed(&self) -> impl Stream<Item = Result<Vec<Listed>, StoreError>> {
-        stream::try_unfold((Some(None), None::<Listed>), async |(from, mut last)| {
+    pub(super) fn listed(&self) -> impl Stream<Item = Result<Vec<ListedObject>, StoreError>> {
+        stream::try_unfold((Some(None), None::<ListedObject>), async |(from, mut last)| {
             let Some(from) = from else { return Ok(last.map(|last| (vec![last], (None, None)))) };
             let page = self.list(&self.responses, from).await?;
             let mut whole = Vec::new();
             for object in &page.objects {
                 let Some((key, piece)) = self.part(&object.name) else { continue };
                 if last.as_ref().is_none_or(|last| last.key != key) {
-                    whole.extend(last.replace(Listed::new(key)));
+                    whole.extend(last.replace(ListedObject::new(key)));
                 }
                 if let Some(last) = &mut last {
                     last.add(piece, object);

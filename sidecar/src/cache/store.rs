@@ -19,7 +19,7 @@ use super::{
     breaker::Breaker,
     bucket::{Bucket, Condition, Object as Stored},
     keys::Keys,
-    listed::Listed,
+    listed::ListedObject,
     metrics::{self, Evicted, Stats},
     object::Object,
 };
@@ -121,7 +121,7 @@ impl Store {
     pub(super) async fn evict(
         &self,
         bucket: &Bucket,
-        listed: &Listed,
+        listed: &ListedObject,
         reason: Evicted,
     ) -> Result<(), StoreError> {
         if listed.has_index {

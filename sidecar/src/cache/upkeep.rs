@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use super::{
     Cache, StoreError,
     bucket::{Bucket, Condition},
-    listed::Listed,
+    listed::ListedObject,
     metrics::Evicted,
     object::Object,
     store::PROBE,
@@ -44,7 +44,7 @@ impl Cache {
     /// Counts what is sealed with this cache's key.
     pub async fn contents(&self) -> Result<Contents, StoreError> {
         let bucket = self.store.bucket().clone();
-        let add = async |all: Contents, page: Vec<Listed>| {
+        let add = async |all: Contents, page: Vec<ListedObject>| {
             let responses = page.iter().filter(|listed| listed.has_index).count() as u64;
             let bytes = page.iter().map(|listed| listed.bytes).sum::<u64>();
             Ok(Contents { responses: all.responses + responses, bytes: all.bytes + bytes })
@@ -84,7 +84,7 @@ impl Cache {
         Ok(verified)
     }
 
-    async fn is_good(&self, bucket: &Bucket, listed: &Listed) -> Result<bool, StoreError> {
+    async fn is_good(&self, bucket: &Bucket, listed: &ListedObject) -> Result<bool, StoreError> {
         let Some((index, written)) = bucket.read_index(listed.key).await? else { return Ok(true) };
         let Some(index) = index else { return Ok(false) };
         let places: Vec<_> = index.extents.iter().map(|extent| extent.range()).collect();
