@@ -104,11 +104,11 @@ impl Terminal {
 /// A backend that responds with its name, as soon as it may.
 pub(crate) struct Backend {
     pub(crate) address: SocketAddr,
-    gate: Arc<Gate>,
+    barrier: Arc<Barrier>,
 }
 
 #[derive(Default)]
-struct Gate {
+struct Barrier {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -127,40 +127,40 @@ impl Backend {
     pub(crate) fn at(port: u16, name: &'static str) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
         let address = listener.local_addr().unwrap();
-        let gate = Arc::<Gate>::default();
-        let shared = gate.clone();
+        let barrier = Arc::<Barrier>::default();
+        let shared = barrier.clone();
         thread::spawn(move || {
             for stream in listener.incoming() {
-                let gate = shared.clone();
-                thread::spawn(move || serve(stream.unwrap(), name, &gate));
+                let barrier = shared.clone();
+                thread::spawn(move || serve(stream.unwrap(), name, &barrier));
             }
         });
-        Self { address, gate }
+        Self { address, barrier }
     }
 
     /// Requests get no response until [`Backend::release`].
     pub(crate) fn hold(&self) {
-        self.gate.state.lock().unwrap().held = true;
+        self.barrier.state.lock().unwrap().held = true;
     }
 
     pub(crate) fn release(&self) {
-        self.gate.state.lock().unwrap().held = false;
-        self.gate.changed.notify_all();
+        self.barrier.state.lock().unwrap().held = false;
+        self.barrier.changed.notify_all();
     }
 
     pub(crate) fn wait_for_request(&self) {
-        retry("a held request", || (self.gate.state.lock().unwrap().waiting > 0).then_some(()));
+        retry("a held request", || (self.barrier.state.lock().unwrap().waiting > 0).then_some(()));
     }
 }
 
 /// Responds until the connection ends, as that of a health check does at once.
-fn serve(stream: TcpStream, name: &str, gate: &Gate) {
+fn serve(stream: TcpStream, name: &str, barrier: &Barrier) {
     let mut stream = BufReader::new(stream);
     while read_head(&mut stream).is_some() {
-        let mut state = gate.state.lock().unwrap();
+        let mut state = barrier.state.lock().unwrap();
         state.waiting += 1;
         while state.held {
-            state = gate.changed.wait(state).unwrap();
+            state = barrier.changed.wait(state).unwrap();
         }
         drop(state);
         let length = name.len();
