@@ -111,7 +111,7 @@ impl S3 {
         Self::serve(None).await
     }
 
-    pub(crate) async fn within_tls(config: ServerConfig) -> Self {
+    pub(crate) async fn over_tls(config: ServerConfig) -> Self {
         Self::serve(Some(Arc::new(config).into())).await
     }
 

@@ -33,7 +33,7 @@ async fn showing(certificate: &str, key: &str) -> S3 {
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     // Of a certificate of version 1 nothing can be read there that would be checked.
     let certified = CertifiedKey::new(chain, any_supported_type(&key).unwrap());
-    S3::within_tls(config.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))).await
+    S3::over_tls(config.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))).await
 }
 
 #[tokio::test]

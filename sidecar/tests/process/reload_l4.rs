@@ -195,7 +195,7 @@ fn a_check_whose_password_is_not_there_changes_nothing_until_it_is() {
 #[test]
 fn a_check_over_tls_counts_as_it_is_configured_now() {
     let (plain, inner, outer) = (echo_tcp(), free_port(), free_port());
-    let within_tls = SocketAddr::from(([127, 0, 0, 1], inner));
+    let over_tls = SocketAddr::from(([127, 0, 0, 1], inner));
     let server = json!({
         "name": "server", "port": inner, "backends": [{"addresses": [plain]}],
         "tls": {"selfSigned": {"hosts": ["localhost"]}, "minVersion": "TLSv1.3"},
@@ -207,7 +207,7 @@ fn a_check_over_tls_counts_as_it_is_configured_now() {
         (json!({"insecureSkipVerify": true, "minVersion": "TLSv1.3"}), 1),
     ] {
         let db = json!({
-            "name": "db", "port": outer, "backends": [{"addresses": [plain, within_tls]}],
+            "name": "db", "port": outer, "backends": [{"addresses": [plain, over_tls]}],
             "health": {"tls": tls, "interval": "100ms", "timeout": "5s", "panic": false},
         });
         sidecar.write(&json!({"tcp": [server, db]}).to_string());
@@ -218,7 +218,7 @@ fn a_check_over_tls_counts_as_it_is_configured_now() {
                     format!("sidecar_tcp_backend_up{{listener=\"db\",backend=\"{backend}\"}} {up}\n");
                 metrics.contains(&series)
             };
-            (is(plain, 0) && is(within_tls, live)).then_some(())
+            (is(plain, 0) && is(over_tls, live)).then_some(())
         });
     }
 }
