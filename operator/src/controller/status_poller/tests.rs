@@ -178,7 +178,7 @@ async fn an_unchanged_sidecar_is_asked_ever_less_often() {
 }
 
 #[tokio::test]
-async fn the_address_of_a_sidecar_that_does_not_respond_is_asked_for_anew() {
+async fn the_address_of_a_sidecar_that_does_not_respond_is_asked_for_again() {
     let asked: Arc<Mutex<u32>> = Arc::default();
     let count = Arc::clone(&asked);
     let server = tower::service_fn(move |_: Request<Body>| {
@@ -203,7 +203,7 @@ async fn the_address_of_a_sidecar_that_does_not_respond_is_asked_for_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_address_where_the_sidecar_of_another_policy_responds_is_asked_for_anew() {
+async fn the_address_where_the_sidecar_of_another_policy_responds_is_asked_for_again() {
     let asked: Arc<Mutex<u32>> = Arc::default();
     let count = Arc::clone(&asked);
     let server = tower::service_fn(move |_: Request<Body>| {
