@@ -219,12 +219,12 @@ def exchange(port: int, method: str, path: str, fields: dict[str, str], body: st
 def seen(response: http.client.HTTPResponse, site: str) -> dict[str, str]:
     """What users, scripts and proxies see of a response, and what the application has got."""
     fields = response.headers
-    told = {name.lower(): value for name, value in fields.items() if name.lower().startswith("x-auth-request-")}
+    reported = {name.lower(): value for name, value in fields.items() if name.lower().startswith("x-auth-request-")}
     result = {
         "status": str(response.status),
         "location": location(fields["Location"], site) if "Location" in fields else "",
         "cookies": ", ".join(sorted({cookie(line) for line in fields.get_all("Set-Cookie", [])})),
-        "told": shown(told),
+        "reported": shown(reported),
     }
     if response.text.startswith('{"line"'):
         request = json.loads(response.text)

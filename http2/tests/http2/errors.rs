@@ -52,7 +52,7 @@ fn with(name: &str, value: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_client_that_breaks_the_rules_is_told_which() {
+fn a_client_that_breaks_the_rules_learns_which() {
     let open = || frame(HEADERS, OPEN, 1, GET);
     let whole = || frame(HEADERS, WHOLE, 1, GET);
     let body = |stream| frame(DATA, END_STREAM, stream, b"abc");

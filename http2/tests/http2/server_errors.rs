@@ -26,7 +26,7 @@ fn client_with_requests() -> Harness {
 }
 
 #[test]
-fn a_server_that_breaks_the_rules_is_told_which() {
+fn a_server_that_breaks_the_rules_learns_which() {
     let ok = |more: &[u8]| frame(HEADERS, OPEN, 1, &[OK, more].concat());
     let length = fields(&[("content-length", "3")]);
     let cases: Vec<(&str, Vec<Vec<u8>>, Outcome)> = vec![

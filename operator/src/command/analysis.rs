@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_cause_is_told_and_what_follows_from_it_is_not() {
+    fn the_first_cause_is_reported_and_what_follows_from_it_is_not() {
         let status = |conditions: Value| json!({"observedGeneration": 2, "conditions": conditions});
         let good = ["Accepted", "ResolvedRefs", "Programmed", "Ready"].map(|kind| condition(kind, "True"));
         assert!(found(&status(json!(good))).is_empty());

@@ -63,7 +63,7 @@ mod tests {
     use crate::command::documents;
 
     #[test]
-    fn what_is_nearly_right_is_told_with_what_is() {
+    fn what_is_nearly_right_is_reported_with_what_is() {
         let found = |metadata: Value| near_misses(&serde_json::from_value(metadata).unwrap());
         for metadata in [
             json!({}),

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sidecar_that_does_not_know_the_command_is_told_from_other_refusals() {
+    fn a_sidecar_that_does_not_know_the_command_is_distinguished_from_other_refusals() {
         assert!(refusal(b"error: unrecognized subcommand 'log'\n").contains("restart the pod"));
         assert_eq!(
             refusal(b"Error from server (Forbidden): pods/exec\n"),

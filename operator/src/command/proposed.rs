@@ -291,8 +291,8 @@ spec:
             ),
         ] {
             let found = found(&text).await;
-            let is_told = |(mark, text): &(Mark, String)| *mark == Mark::Bad && text.contains(expected);
-            assert!(found.iter().any(is_told), "{expected}: {found:?}");
+            let is_reported = |(mark, text): &(Mark, String)| *mark == Mark::Bad && text.contains(expected);
+            assert!(found.iter().any(is_reported), "{expected}: {found:?}");
         }
     }
 

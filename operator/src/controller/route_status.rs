@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_served_is_told_and_never_called_good() {
+    fn what_cannot_be_served_is_reported_and_never_called_good() {
         let index = index();
         capture(&index, "data", json!({}));
         let extension = "filters: [{type: ExtensionRef, extensionRef: {group: a, kind: b, name: c}}]";

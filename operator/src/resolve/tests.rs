@@ -215,7 +215,7 @@ fn what_the_policy_says_of_the_balance_reaches_the_sidecar() {
 }
 
 #[test]
-fn the_same_problem_is_told_once() {
+fn the_same_problem_is_reported_once() {
     let resolution =
         resolve_backend(&index(), "{service: {name: gone, port: 80}}, {service: {name: gone, port: 80}}");
     assert_eq!(resolution.problems.len(), 1);

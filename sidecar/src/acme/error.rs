@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_failed_for_its_proof_is_told_from_one_that_is_refused() {
+    fn an_order_that_failed_for_its_proof_is_distinguished_from_one_that_is_refused() {
         let reason = |kind| reason_of_look(&refusal(kind, "connection refused").into());
         assert_eq!(reason("connection").as_deref(), Some("connection refused (connection)"));
         assert!(reason("dns").is_some() && reason("unauthorized").is_some());

@@ -181,7 +181,7 @@ async fn list(store: &StoreClient, prefix: &str) -> Result<(), ConfError> {
     }
 }
 
-/// Replaces the file whenever the value changes, until the store refuses to tell it. Other errors are logged once, and waited out.
+/// Replaces the file whenever the value changes, until the store refuses to show it. Other errors are logged once, and waited out.
 async fn watch(store: &StoreClient, key: &str, output: &Path) -> ConfError {
     let (mut version, mut reported) = (None, None);
     loop {

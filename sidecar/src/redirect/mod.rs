@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kernel_without_these_rules_is_told_from_a_missing_right() {
+    fn a_kernel_without_these_rules_is_distinguished_from_a_missing_right() {
         for (errno, remedy) in [
             (Errno::OPNOTSUPP, "load its modules"),
             (Errno::PROTONOSUPPORT, "load its modules"),

@@ -81,7 +81,7 @@ async fn who_falls_behind_goes_on_with_what_the_store_has_got_meanwhile() {
 }
 
 #[tokio::test]
-async fn who_falls_behind_is_told_where_the_store_has_nothing() {
+async fn a_reader_that_falls_behind_learns_where_the_store_has_nothing() {
     let (opened, object, body, mut fill) = coming().await;
     fill.push(&body[..MIB]);
     let mut slow = opened.cache.read(&object, 0..12 * MIB as u64);

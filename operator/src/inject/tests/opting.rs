@@ -36,7 +36,7 @@ fn any_other_value_than_true_and_false_is_denied_with_the_remedy() {
 }
 
 #[test]
-fn system_namespaces_and_mirror_pods_are_never_injected_and_the_user_is_told() {
+fn system_namespaces_and_mirror_pods_are_never_injected_and_the_user_is_warned() {
     let policies = [policy("data", json!({}))];
     for namespace in ["kube-system", "sidecar-system"] {
         let pod = pod(&[]);

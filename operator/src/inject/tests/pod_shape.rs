@@ -113,7 +113,7 @@ fn defaults_keep_within_a_limit_range_and_what_is_written_is_refused_beyond_it()
 }
 
 #[test]
-fn what_was_derived_is_recorded_so_that_metadata_tells_the_shape() {
+fn what_the_spec_adds_is_recorded_so_that_metadata_shows_the_shape() {
     let policies = [policy("data", json!({}))];
     let equal = json!({"cpu": "1", "memory": "1Gi"});
     let mut guaranteed = with(json!({"limits": equal}), json!(null));

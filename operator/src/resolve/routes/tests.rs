@@ -341,7 +341,7 @@ fn routes_of_a_policy_name_services_as_well_as_sites() {
 }
 
 #[test]
-fn a_rule_that_gets_no_request_since_another_has_its_match_is_told_of() {
+fn a_rule_that_gets_no_request_since_another_has_its_match_is_reported() {
     let index = index();
     let rule = |path: &str| {
         format!("{{matches: [{{path: {{value: {path}}}}}], backendRefs: [{{name: next, port: 80}}]}}")

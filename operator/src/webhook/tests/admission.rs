@@ -188,7 +188,7 @@ async fn a_pod_that_no_policy_is_for_starts_bare_where_only_its_namespace_asks()
 }
 
 #[tokio::test]
-async fn what_would_be_refused_is_only_told_where_a_namespace_wants_so() {
+async fn what_would_be_refused_is_only_reported_where_a_namespace_wants_so() {
     let webhook = Webhook::new(Policies { live: Live::Responds(Vec::new()), ..Policies::default() });
     let response = webhook.review_at("/inject/warn", &opted_in()).await;
     assert_eq!((&response["allowed"], response.get("patch")), (&json!(true), None));

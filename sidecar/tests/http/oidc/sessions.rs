@@ -103,7 +103,7 @@ async fn a_session_never_becomes_that_of_another_user() {
 }
 
 #[tokio::test]
-async fn a_refresh_that_tells_too_little_loses_no_refresh_token() {
+async fn a_refresh_that_returns_too_little_loses_no_refresh_token() {
     let guarded = Guarded::start(json!({"refresh": "0s"}), json!({})).await;
     let mut browser = guarded.logged_in().await;
     let changes: [fn(&mut Books); 3] = [

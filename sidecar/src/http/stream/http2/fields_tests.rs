@@ -33,7 +33,7 @@ fn a_request_is_the_same_for_a_backend_in_http1() {
 }
 
 #[test]
-fn a_request_that_could_have_a_body_tells_a_backend_in_http1_that_it_has_none() {
+fn a_request_that_could_have_a_body_says_in_http1_that_it_has_none() {
     for (method, length) in [("POST", "Content-Length: 0\r\n"), ("PUT", "Content-Length: 0\r\n"), ("GET", "")]
     {
         let from = head_of(text(&format!("{method} app /"), &[]).as_bytes(), true).unwrap();
