@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_given_ca_signs_before_the_one_before_it_ends_whoever_does_not_trust_it_yet() {
+    fn a_given_ca_signs_before_the_one_before_it_ends_even_if_some_do_not_trust_it_yet() {
         let own = Authorities::create("CA", 365 * DAY, NOW).unwrap();
         let given = Authorities::create("corporate", 3650 * DAY, NOW).unwrap().current;
         let trusted = next(&own, &given, DAY, NOW).unwrap();

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_services_their_namespaces_are_trusted_unless_somebody_is_named() {
+    fn behind_services_their_namespaces_are_trusted_unless_accounts_are_named() {
         let references: Vec<BackendReference> = serde_json::from_value(json!([
             {"service": {"name": "minio", "namespace": "storage", "port": 9000}},
             {"service": {"name": "minio", "port": 9000}},
