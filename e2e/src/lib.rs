@@ -1,6 +1,6 @@
 //! What tests share: waiting, free ports, the sidecar and other programs as processes, a real API server, a real cluster.
 //!
-//! A scenario on the cluster runs in [`with_namespace`], or without others in [`with_cluster_alone`]. What it promises is waited for
+//! A scenario on the cluster runs in [`with_namespace`], or without others in [`with_whole_cluster`]. What it promises is waited for
 //! with [`eventually`], and a promise that is not kept is reported with what pods, events and logs say.
 
 pub mod apiserver;
@@ -25,7 +25,7 @@ pub use cluster::Cluster;
 pub use injected::{sidecar, sidecar_restarts};
 pub use isolated::{in_a_namespace, is_root};
 pub use keys_for_token::KeysForToken;
-pub use namespace::{Namespace, has_condition, with_cluster_alone, with_namespace, with_operator};
+pub use namespace::{Namespace, has_condition, with_namespace, with_operator, with_whole_cluster};
 pub use operator::Operator;
 pub use process::Output;
 pub use program::{Sidecar, built, get};

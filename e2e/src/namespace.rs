@@ -45,7 +45,7 @@ pub async fn with_namespace(test: &str, scenario: impl AsyncFnOnce(&Namespace) -
 }
 
 /// The same with no other scenario running: for what disturbs the whole cluster.
-pub async fn with_cluster_alone(
+pub async fn with_whole_cluster(
     test: &str,
     scenario: impl AsyncFnOnce(&Namespace) -> Result<()>,
 ) -> Result<()> {

@@ -121,15 +121,15 @@ impl ListenerTls {
         let ListenerTlsSettings { self_signed, identity, client_ca, .. } = &self.settings;
         let has_files =
             self.certificate_file.is_some() || self.key_file.is_some() || self.key_password_file.is_some();
-        let is_alone = !has_files && self.certificates.is_empty();
+        let has_no_files = !has_files && self.certificates.is_empty();
         match (self_signed, identity, &self.acme) {
             (None, None, None) => Some(ListenerCertificate::Files(KeyPairFiles {
                 certificate_file: self.certificate_file.clone()?,
                 key_file: self.key_file.clone()?,
                 key_password_file: self.key_password_file.clone(),
             })),
-            (Some(own), None, None) if is_alone => Some(ListenerCertificate::SelfSigned(own.clone())),
-            (None, Some(trusted), None) if is_alone && client_ca.is_none() => {
+            (Some(own), None, None) if has_no_files => Some(ListenerCertificate::SelfSigned(own.clone())),
+            (None, Some(trusted), None) if has_no_files && client_ca.is_none() => {
                 Some(ListenerCertificate::Identity(trusted.clone()))
             }
             (None, None, Some(acme)) if !has_files => Some(ListenerCertificate::Acme(acme.clone().into())),

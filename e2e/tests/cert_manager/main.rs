@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use e2e::{
     Cluster, Namespace, Operator, dying_with_parent, eventually,
     manifests::{listener, opted_in, pod, policy},
-    path_from, with_cluster_alone,
+    path_from, with_whole_cluster,
 };
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::{
@@ -90,7 +90,7 @@ async fn replaced(ns: &Namespace, what: &str, change: impl AsyncFnOnce() -> Resu
 
 #[tokio::test]
 async fn cert_manager_keeps_the_webhooks_certificate() -> Result<()> {
-    with_cluster_alone("cert-manager", async |ns| {
+    with_whole_cluster("cert-manager", async |ns| {
         let _cert_manager = CertManager::start(&ns.cluster).await?;
         let operator = Operator::of(&ns.cluster);
         let outcome = async {

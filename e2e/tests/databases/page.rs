@@ -57,9 +57,9 @@ fn alternatives(block: &str) -> Vec<String> {
 }
 
 /// Makes of it what a sidecar without a cluster takes: each Service is this server, and Secrets are files of the folder.
-fn stand_alone(value: &mut Value, server: &str, folder: &Path) {
+fn make_standalone(value: &mut Value, server: &str, folder: &Path) {
     match value {
-        Value::Sequence(list) => list.iter_mut().for_each(|item| stand_alone(item, server, folder)),
+        Value::Sequence(list) => list.iter_mut().for_each(|item| make_standalone(item, server, folder)),
         Value::Mapping(fields) => {
             fields.remove("injection");
             if fields.remove("service").is_some() {
@@ -75,7 +75,7 @@ fn stand_alone(value: &mut Value, server: &str, folder: &Path) {
                     fields.extend(files.iter().map(|&(field, name)| (field.into(), path(name))));
                 }
             }
-            fields.iter_mut().for_each(|(_, value)| stand_alone(value, server, folder));
+            fields.iter_mut().for_each(|(_, value)| make_standalone(value, server, folder));
         }
         _ => {}
     }
@@ -85,7 +85,7 @@ fn stand_alone(value: &mut Value, server: &str, folder: &Path) {
 fn started(kind: &str, server: SocketAddr) -> Result<Sidecar> {
     let of_kind = examples()?.into_iter().find(|(_, spec)| spec.get(kind).is_some());
     let (_, mut config) = of_kind.context("no example")?;
-    stand_alone(&mut config, &server.to_string(), Path::new("/nowhere"));
+    make_standalone(&mut config, &server.to_string(), Path::new("/nowhere"));
     Ok(Sidecar::with(|port| {
         config[kind][0]["port"] = port.into();
         serde_yaml::to_string(&config).unwrap()
@@ -104,7 +104,7 @@ fn every_example_is_a_policy_and_passes_the_check_without_a_word() -> Result<()>
     let file = folder.path().join("sidecar.yaml");
     for (text, mut spec) in examples {
         serde_yaml::from_value::<SidecarPolicySpec>(spec.clone()).with_context(|| text.clone())?;
-        stand_alone(&mut spec, SOMEWHERE, folder.path());
+        make_standalone(&mut spec, SOMEWHERE, folder.path());
         fs::write(&file, serde_yaml::to_string(&spec)?)?;
         let output = Command::new(built("sidecar")?).arg("check").arg("--config").arg(&file).output()?;
         let said = String::from_utf8_lossy(&output.stderr);

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::{
     Load, Namespace, Operator, eventually,
     manifests::{backends, listener, policy, to_service},
-    sidecar_restarts, with_cluster_alone,
+    sidecar_restarts, with_whole_cluster,
 };
 use k8s_openapi::api::core::v1::Pod;
 
@@ -32,7 +32,7 @@ async fn without_api_server(ns: &Namespace) -> Result<()> {
 #[tokio::test]
 async fn traffic_goes_on_without_an_api_server_and_a_sidecar_restarted_meanwhile_serves_the_last_good_set()
 -> Result<()> {
-    with_cluster_alone("outage", async |ns| {
+    with_whole_cluster("outage", async |ns| {
         ns.apply(&backends("web", 3, &["--drain", "0s"])).await?;
         ns.apply_policy(&policy("web", &[listener("web", 9000, &[to_service("web")])])).await?;
         ns.rolled_out("web").await?;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Cluster, Namespace, Operator, eventually, with_cluster_alone};
+use e2e::{Cluster, Namespace, Operator, eventually, with_whole_cluster};
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use kube::Api;
 
@@ -34,7 +34,7 @@ async fn ca_bundle(cluster: &Cluster) -> Result<Vec<u8>> {
 
 #[tokio::test]
 async fn no_pod_is_refused_or_bare_while_certificates_rotate() -> Result<()> {
-    with_cluster_alone("rotation", async |ns| {
+    with_whole_cluster("rotation", async |ns| {
         let (ca, leaf) = (Duration::from_secs(60), Duration::from_secs(20));
         ns.apply_policy(&stream::policy_for_stream()).await?;
         with_short_lives(ns, ca, leaf, async |_| {
@@ -60,7 +60,7 @@ mod long {
 
     #[tokio::test]
     async fn an_operator_that_slept_past_the_end_of_its_certificates_renews_them_and_admits() -> Result<()> {
-        with_cluster_alone("expiry", async |ns| {
+        with_whole_cluster("expiry", async |ns| {
             let (ca, leaf) = (Duration::from_secs(24), Duration::from_secs(8));
             ns.apply_policy(&stream::policy_for_stream()).await?;
             with_short_lives(ns, ca, leaf, async |operator| {

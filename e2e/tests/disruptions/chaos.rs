@@ -8,7 +8,7 @@ use crds::names;
 use e2e::{
     Load, Namespace, Operator, eventually, has_condition,
     manifests::{backends, listener, opted_in, pod, policy, to_service},
-    sidecar, with_cluster_alone,
+    sidecar, with_whole_cluster,
 };
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -51,7 +51,7 @@ fn to(service: &str) -> serde_json::Value {
 #[tokio::test]
 async fn an_operator_that_is_killed_again_and_again_lets_no_pod_start_bare_and_refuses_no_other() -> Result<()>
 {
-    with_cluster_alone("killed", async |ns| {
+    with_whole_cluster("killed", async |ns| {
         ns.apply_policy(&stream::policy_for_stream()).await?;
         let operator = Operator::of(&ns.cluster);
         let (pods, over) = (ns.api::<Pod>(), Cell::new(false));
@@ -115,7 +115,7 @@ async fn an_operator_that_is_killed_again_and_again_lets_no_pod_start_bare_and_r
 
 #[tokio::test]
 async fn traffic_goes_on_while_etcd_hangs_and_edits_arrive_after_it() -> Result<()> {
-    with_cluster_alone("etcd", async |ns| {
+    with_whole_cluster("etcd", async |ns| {
         web(ns).await?;
         let load = Load::start(ns, "client", 9000).await?;
         ns.cluster
@@ -137,7 +137,7 @@ async fn traffic_goes_on_while_etcd_hangs_and_edits_arrive_after_it() -> Result<
 
 #[tokio::test]
 async fn another_replica_takes_over_from_a_leader_that_is_cut_off() -> Result<()> {
-    with_cluster_alone("cut-off", async |ns| {
+    with_whole_cluster("cut-off", async |ns| {
         web(ns).await?;
         let load = Load::start(ns, "client", 9000).await?;
         let leases = Api::<Lease>::namespaced(ns.cluster.client.clone(), Operator::NAMESPACE);
@@ -172,7 +172,7 @@ async fn another_replica_takes_over_from_a_leader_that_is_cut_off() -> Result<()
 
 #[tokio::test]
 async fn after_a_storm_of_edits_the_last_one_is_in_use_and_no_request_has_failed() -> Result<()> {
-    with_cluster_alone("edits", async |ns| {
+    with_whole_cluster("edits", async |ns| {
         web(ns).await?;
         let load = Load::start(ns, "client", 9000).await?;
         for round in 0..30 {
@@ -188,7 +188,7 @@ async fn after_a_storm_of_edits_the_last_one_is_in_use_and_no_request_has_failed
 
 #[tokio::test]
 async fn without_the_webhooks_service_only_pods_that_opted_in_wait() -> Result<()> {
-    with_cluster_alone("no-service", async |ns| {
+    with_whole_cluster("no-service", async |ns| {
         ns.apply_policy(&stream::policy_for_stream()).await?;
         let services = Api::<Service>::namespaced(ns.cluster.client.clone(), Operator::NAMESPACE);
         services.delete(&format!("{}-webhook", Operator::NAME), &DeleteParams::default()).await?;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Result;
 use crds::policy::conditions;
 use e2e::{
-    Load, Namespace, Operator, eventually, manifests, sidecar_restarts, with_cluster_alone, with_operator,
+    Load, Namespace, Operator, eventually, manifests, sidecar_restarts, with_operator, with_whole_cluster,
 };
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::{
@@ -40,7 +40,7 @@ async fn known_client<'a>(ns: &'a Namespace) -> Result<Load<'a>> {
 
 #[tokio::test]
 async fn a_sidecar_that_is_killed_while_the_operator_is_away_comes_back_with_its_identity() -> Result<()> {
-    with_cluster_alone("identity", async |ns| {
+    with_whole_cluster("identity", async |ns| {
         let load = known_client(ns).await?;
         load.unharmed().await?;
         Operator::of(&ns.cluster)

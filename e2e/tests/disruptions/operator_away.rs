@@ -9,7 +9,7 @@ use e2e::{
     manifests::{
         REPORT_PORT, backends, container, deployment, listener, opted_in, pod, pod_spec, policy, to_service,
     },
-    sidecar, with_cluster_alone,
+    sidecar, with_whole_cluster,
 };
 use k8s_openapi::api::{
     apps::v1::Deployment,
@@ -30,7 +30,7 @@ async fn web(ns: &Namespace) -> Result<()> {
 #[tokio::test]
 async fn pods_that_did_not_opt_in_start_and_any_pod_and_namespace_is_deleted_without_the_operator()
 -> Result<()> {
-    with_cluster_alone("bystanders", async |ns| {
+    with_whole_cluster("bystanders", async |ns| {
         web(ns).await?;
         Load::start(ns, "client", 9000).await?;
         Operator::of(&ns.cluster)
@@ -68,7 +68,7 @@ async fn pods_that_did_not_opt_in_start_and_any_pod_and_namespace_is_deleted_wit
 
 #[tokio::test]
 async fn an_opted_in_pod_is_refused_while_the_operator_is_down_and_admitted_after_it_returns() -> Result<()> {
-    with_cluster_alone("refused", async |ns| {
+    with_whole_cluster("refused", async |ns| {
         web(ns).await?;
         let deployments = ns.api::<Deployment>();
         Operator::of(&ns.cluster)
@@ -111,7 +111,7 @@ fn edited(good: &str, from: &str, to: &str) -> Result<Value> {
 #[tokio::test]
 async fn a_config_map_broken_without_the_operator_is_reported_and_the_old_configuration_stays() -> Result<()>
 {
-    with_cluster_alone("broken", async |ns| {
+    with_whole_cluster("broken", async |ns| {
         web(ns).await?;
         let load = Load::start(ns, "client", 9000).await?;
         let (maps, name) = (ns.api::<ConfigMap>(), names::policy_object("web"));
@@ -154,7 +154,7 @@ async fn a_config_map_broken_without_the_operator_is_reported_and_the_old_config
 
 #[tokio::test]
 async fn a_sidecar_reads_what_it_knows_of_a_configuration_that_a_newer_operator_wrote() -> Result<()> {
-    with_cluster_alone("newer", async |ns| {
+    with_whole_cluster("newer", async |ns| {
         web(ns).await?;
         let addresses: Vec<String> = ns
             .pods("app=web")

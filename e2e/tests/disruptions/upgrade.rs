@@ -7,7 +7,7 @@ use crds::policy::{PodCounts, SidecarPolicy};
 use e2e::{
     Load, Namespace, Operator, eventually,
     manifests::{backends, listener, policy, to_service},
-    sidecar, sidecar_restarts, with_cluster_alone, with_operator,
+    sidecar, sidecar_restarts, with_operator, with_whole_cluster,
 };
 use serde_json::Value;
 
@@ -63,7 +63,7 @@ mod long {
 
     #[tokio::test]
     async fn an_upgrade_from_the_chart_before_refuses_no_pod_and_keeps_policies_and_traffic() -> Result<()> {
-        with_cluster_alone("chart-before", async |ns| {
+        with_whole_cluster("chart-before", async |ns| {
             let operator = Operator::of(&ns.cluster);
             operator.uninstall().await?;
             operator.install_previous().await?;

@@ -77,7 +77,7 @@ async fn is_balanced(ns: &Namespace, load: &Load<'_>) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_name_with_both_families_is_balanced_and_clients_of_ipv6_alone_reach_the_service() -> Result<()> {
+async fn a_name_with_both_families_is_balanced_and_clients_with_only_ipv6_reach_the_service() -> Result<()> {
     with_namespace("both", async |ns| {
         let web = apply_web(ns, 80, BOTH).await?;
         ns.apply_policy(&capturing("web")).await?;
@@ -89,7 +89,7 @@ async fn a_name_with_both_families_is_balanced_and_clients_of_ipv6_alone_reach_t
         let load = Load::of(ns, "client").await?;
         is_balanced(ns, &load).await?;
         let found = run(ns, &["python3", "-c", CONNECT_BY_IPV6]).await?;
-        ensure!(found == ipv6_of(&web)?, "by IPv6 alone, {found} is reached");
+        ensure!(found == ipv6_of(&web)?, "with only IPv6, {found} is reached");
         Ok(())
     })
     .await

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use crds::names::{ADMIN_PORT, annotations};
-use e2e::{Namespace, eventually, sidecar, with_cluster_alone};
+use e2e::{Namespace, eventually, sidecar, with_whole_cluster};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{ResourceExt, api::DeleteParams};
 use serde_json::json;
@@ -19,7 +19,7 @@ const JOB: Duration = Duration::from_secs(300);
 
 #[tokio::test]
 async fn a_job_counts_right_while_a_server_and_an_executor_are_killed() -> Result<()> {
-    with_cluster_alone("spark", async |ns| {
+    with_whole_cluster("spark", async |ns| {
         Spark::with(ns, async |spark| {
             let job = Job { name: "killed", rounds: 3 };
             let disturb = async {
@@ -70,7 +70,7 @@ async fn hits(ns: &Namespace, job: &Job) -> Result<()> {
 
 #[tokio::test]
 async fn what_a_job_reads_again_comes_from_the_cache_for_the_next_job_too() -> Result<()> {
-    with_cluster_alone("spark-cache", async |ns| {
+    with_whole_cluster("spark-cache", async |ns| {
         Spark::with(ns, async |spark| {
             let keys = json!({"accessKey": job::USER, "secretKey": job::PASSWORD, "sealKey": "a text that is hard to guess"});
             ns.apply(&[json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cache"}, "stringData": keys})])

@@ -1,7 +1,7 @@
 //! The first page that a user follows does what it says.
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Operator, with_cluster_alone};
+use e2e::{Operator, with_whole_cluster};
 use serde_json::Value;
 
 const PAGE: &str = include_str!("../../../docs/getting-started.md");
@@ -14,7 +14,7 @@ fn commands(page: &str) -> String {
 
 #[tokio::test]
 async fn the_commands_of_getting_started_work_as_written_and_fail_no_request() -> Result<()> {
-    with_cluster_alone("getting-started", async |ns| {
+    with_whole_cluster("getting-started", async |ns| {
         Operator::of(&ns.cluster).uninstall().await?;
         let output = ns.cluster.shell(&commands(PAGE)).await?.accepted()?;
         // The sidecar's log lines are JSON too, but count no requests.

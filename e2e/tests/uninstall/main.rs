@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use e2e::{
     Cluster, Load, Operator, eventually,
     manifests::{backends, listener, opted_in, pod, policy, to_service},
-    with_cluster_alone,
+    with_whole_cluster,
 };
 
 /// Kinds that only speak of what was, or are made again at any time by others.
@@ -37,7 +37,7 @@ async fn traces(cluster: &Cluster) -> Result<BTreeSet<String>> {
 #[tokio::test]
 async fn helm_installs_tests_and_upgrades_it_and_after_uninstall_only_the_crd_and_the_identities_ca_are_left()
 -> Result<()> {
-    with_cluster_alone("uninstall", async |ns| {
+    with_whole_cluster("uninstall", async |ns| {
         let operator = Operator::of(&ns.cluster);
         operator.uninstall().await?;
         operator.install(&[]).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use crds::policy::conditions;
-use e2e::{Operator, eventually, path_from, with_cluster_alone};
+use e2e::{Operator, eventually, path_from, with_whole_cluster};
 use k8s_openapi::api::{apps::v1::Deployment, coordination::v1::Lease};
 use kube::{
     Api, Client,
@@ -71,7 +71,7 @@ impl Replicas {
 #[tokio::test]
 async fn two_versions_serve_side_by_side_and_either_may_lead() -> Result<()> {
     let image = tokio::task::spawn_blocking(|| path_from("previous/operator", &[])).await??;
-    with_cluster_alone("versions", async |ns| {
+    with_whole_cluster("versions", async |ns| {
         let image = image.to_str().context("the path of the cache is UTF-8")?;
         ns.cluster.control(&["load-images", image]).await?;
         let replicas = Replicas::new(&ns.cluster.client);

@@ -1,4 +1,4 @@
-//! Whom a request to the admin endpoints is from. Addresses alone do not say it: what comes through a listener of this sidecar comes from the
+//! Whom a request to the admin endpoints is from. Addresses are not enough: what comes through a listener of this sidecar comes from the
 //! loopback too.
 
 use std::net::SocketAddr;

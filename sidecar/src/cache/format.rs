@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_is_good_in_its_place_alone() {
+    fn a_piece_is_good_only_in_its_place() {
         let (seal_key, other_key) = (seal_key(), SealKey::new(b"another"));
         let (piece, own) = (close(b"body"), extent(4));
         let opens = |seal_key, key, version, extent: Extent| {

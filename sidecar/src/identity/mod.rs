@@ -241,7 +241,7 @@ impl Shared {
     /// Whether there is anything new. None while another program writes one of the files: CAs that end early are good too.
     fn refresh(&self) -> Option<Result<bool, Problem>> {
         let IdentityFiles { certificate, key, bundles } = self.files.all();
-        // With an issuer, the sidecar alone fills its directory, and puts each file in place whole. In memory that may look like a write.
+        // With an issuer, only the sidecar fills its directory, and puts each file in place whole. In memory that may look like a write.
         let is_filler =
             self.need.borrow().settings.as_ref().is_some_and(|settings| settings.issuer.is_some());
         let paths = [certificate, key].into_iter().chain(bundles);

@@ -158,7 +158,7 @@ mod tests {
         };
         let probe = Probe::Grpc(GrpcHealth { service: service.to_owned(), host: Some("app".to_owned()) });
         let limit = Duration::from_secs(30);
-        // Sites may be spoken to in HTTP/1.1; gRPC has HTTP/2 alone.
+        // Sites may be spoken to in HTTP/1.1; gRPC has only HTTP/2.
         let target = Target::new(&address, None);
         let (checked, (request, _driver)) =
             tokio::join!(probe.check(target, Some(Protocol::Http1), &[], limit), served);

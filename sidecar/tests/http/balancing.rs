@@ -294,7 +294,7 @@ async fn idle_connections_of_one_thread_take_no_slot_from_requests_of_another() 
     for _ in 0..6 {
         clients.push(sidecar.client().await);
     }
-    // Among all ways to choose three of six, some are those of one thread alone.
+    // Among all ways to choose three of six, some are those of a single thread.
     for chosen in (0..64u32).filter(|chosen| chosen.count_ones() == 3) {
         let mut three: Vec<_> =
             clients.iter_mut().enumerate().filter(|(place, _)| (chosen >> place) & 1 == 1).collect();

@@ -84,7 +84,7 @@ async fn a_client_in_http1_gets_all_of_a_response_behind_which_its_connection_is
 }
 
 #[tokio::test]
-async fn nor_does_it_lose_the_end_when_the_head_has_come_alone() {
+async fn nor_does_it_lose_the_end_when_only_the_head_has_come() {
     let head_read = Arc::new(Notify::new());
     let shared = Arc::clone(&head_read);
     let backend = Backend::start(move |mut visit| {

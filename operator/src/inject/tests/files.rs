@@ -30,7 +30,7 @@ fn mounts<'a>(pod: &'a Value, container: &str) -> &'a [Value] {
 }
 
 #[test]
-fn every_container_reads_the_files_and_the_sidecar_alone_writes_them() {
+fn every_container_reads_the_files_and_only_the_sidecar_writes_them() {
     let mut rich = pod(&[]);
     rich["spec"]["containers"] = json!([
         {"name": "app", "volumeMounts": [{"name": "data", "mountPath": "/data"}]},
@@ -52,7 +52,7 @@ fn every_container_reads_the_files_and_the_sidecar_alone_writes_them() {
 }
 
 #[test]
-fn config_maps_and_secrets_are_mounted_into_the_sidecar_alone_and_hold_no_pod_back() {
+fn config_maps_and_secrets_are_mounted_only_into_the_sidecar_and_hold_no_pod_back() {
     let policies = with_files(json!([
         {"configMap": {"name": "web", "key": "app.yaml"}, "path": "a"},
         {"configMap": {"name": "web", "key": "log.yaml"}, "path": "b"},

@@ -125,7 +125,7 @@ fn a_pod_with_everything_of_its_own_keeps_it_all() {
 }
 
 #[test]
-fn the_secrets_of_a_policy_are_mounted_into_the_sidecar_alone() {
+fn the_secrets_of_a_policy_are_mounted_only_into_the_sidecar() {
     let policy = policy(
         "data",
         json!({"http": [{

@@ -258,7 +258,7 @@ fn slow_readers_of_a_cache_have_room_within_the_memory_limit() {
 }
 
 #[test]
-fn the_hash_is_that_of_the_injected_pod_and_changes_with_its_shape_alone() {
+fn the_hash_is_that_of_the_injected_pod_and_changes_only_with_its_shape() {
     let hash = |spec: Value, annotations: &[(&str, &str)], platform| {
         let annotations: BTreeMap<String, String> =
             annotations.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();

@@ -27,8 +27,8 @@ fn a_guaranteed_pod_stays_guaranteed() {
         with(json!({"requests": equal("1", "1Gi"), "limits": equal("1000m", "1Gi")}), json!(null));
     let by_default = json!({"requests": equal("200m", "128Mi"), "limits": equal("200m", "128Mi")});
     assert_eq!(resources(&guaranteed, json!({}), NATIVE), by_default);
-    let limits_alone = with(json!({"limits": equal("1", "1073741824")}), json!(null));
-    assert_eq!(resources(&limits_alone, json!({}), NATIVE), by_default);
+    let only_limits = with(json!({"limits": equal("1", "1073741824")}), json!(null));
+    assert_eq!(resources(&only_limits, json!({}), NATIVE), by_default);
 
     let written =
         json!({"injection": {"resources": {"requests": {"cpu": "300m"}, "limits": {"memory": "64Mi"}}}});
@@ -57,9 +57,9 @@ fn within_the_resources_of_the_pod_the_sidecar_claims_none_of_its_own() {
     let policys =
         json!({"injection": {"resources": {"requests": {"cpu": "300m"}, "limits": {"memory": "64Mi"}}}});
     assert_eq!(resources(&with(json!({}), whole.clone()), policys.clone(), NATIVE), json!({}));
-    let cpu_alone = with(json!({}), json!({"limits": {"cpu": "1"}}));
+    let only_cpu = with(json!({}), json!({"limits": {"cpu": "1"}}));
     assert_eq!(
-        resources(&cpu_alone, json!({}), NATIVE),
+        resources(&only_cpu, json!({}), NATIVE),
         json!({"requests": {"memory": "32Mi"}, "limits": {"memory": "128Mi"}})
     );
     let mut own = with(json!({}), whole);

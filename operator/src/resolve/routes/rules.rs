@@ -129,7 +129,7 @@ impl Resolver<'_> {
         };
         if !backend.filters.is_empty() {
             let message = format!(
-                "filters within one of several references are not supported: write a rule for Service {service} alone"
+                "filters within one of several references are not supported: write a rule for only Service {service}"
             );
             return invalid("UnsupportedValue", format!("({service}:{port})"), message);
         }

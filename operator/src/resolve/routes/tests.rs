@@ -308,7 +308,7 @@ fn routes_of_the_clients_that_are_refused_leave_those_of_the_service_in_force() 
 }
 
 #[test]
-fn a_rule_for_the_service_alone_keeps_the_listeners_order_of_failover() {
+fn a_rule_for_only_the_service_keeps_the_listeners_order_of_failover() {
     let index = index();
     let rules = "{matches: [{path: {value: /v2}}], backendRefs: [{name: next, port: 80}]}, {backendRefs: [{name: web, port: 80}]}";
     testing::route(&index, "shop", "a", &format!("{{{WEB}, rules: [{rules}]}}"));

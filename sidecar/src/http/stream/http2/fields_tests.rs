@@ -45,7 +45,7 @@ fn a_request_that_could_have_a_body_says_in_http1_that_it_has_none() {
 }
 
 #[test]
-fn the_fields_of_a_grpc_call_without_a_response_are_its_trailers_alone() {
+fn the_fields_of_a_grpc_call_without_a_response_are_only_its_trailers() {
     let mut asked = RequestHead::default();
     asked.parse(b"POST / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
     for (fields, expected) in [
