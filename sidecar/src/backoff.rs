@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_come_back_at_moments_of_their_own_and_slower_while_it_fails() {
+    fn thousands_come_back_at_different_moments_and_slower_while_it_fails() {
         let mut all: Vec<Spread> = (0..3_000).map(|_| Spread::new()).collect();
         for widest in [5, 10, 20, 30, 30] {
             let mut each_third = [0; 3];

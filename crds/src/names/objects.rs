@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_in_one_sidecar_have_a_configuration_of_their_own_and_the_group_of_the_main_one() {
+    fn policies_in_one_sidecar_have_a_separate_configuration_and_the_group_of_the_main_one() {
         let both = combined_policy("data", ["cluster/s3".to_owned(), "b".to_owned()]);
         assert_eq!(both, "data+cluster/s3+b");
         assert_eq!((main_policy(&both), main_policy("data")), ("data", "data"));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_has_a_service_of_its_own_whose_name_has_no_dots() {
+    fn a_group_has_a_separate_service_whose_name_has_no_dots() {
         assert_eq!(kv_service("web"), "sidecar-kv-web");
         let names = [
             kv_service("a.b"),

@@ -279,7 +279,7 @@ fn a_typo_keeps_what_resolved_before_and_withdrawn_consent_does_not() {
 }
 
 #[test]
-fn policies_in_one_sidecar_have_a_configuration_of_their_own() {
+fn policies_in_one_sidecar_have_a_separate_configuration() {
     let index = Index::default();
     testing::policy(&index, "a", "data", "backends: [{addresses: ['10.0.0.1:80']}]");
     let fact = testing::policy(&index, "a", "extra", "backends: [{addresses: ['10.0.0.2:80']}]");

@@ -329,7 +329,7 @@ async fn an_authority_that_limits_orders_says_when_the_next_one_is_made() {
     let directory = tester.host.settings.directories().next().unwrap();
     let allows = |after: i64| kept.history.allows_order(&directory, begun + after);
     assert!(!allows(7199) && allows(7230));
-    assert_eq!(tester.made(), [1, 0], "as an order of its own it would count for more");
+    assert_eq!(tester.made(), [1, 0], "as a separate order it would count for more");
 }
 
 #[tokio::test]

@@ -59,7 +59,7 @@ fn every_container_finds_the_keys_and_none_the_token() {
 }
 
 #[test]
-fn a_container_with_keys_of_its_own_keeps_them_and_its_owner_is_warned() {
+fn a_container_with_its_own_keys_keeps_them_and_its_owner_is_warned() {
     let mut own = pod(&[]);
     own["spec"]["containers"] = json!([
         {"name": "static", "env": [{"name": "AWS_ACCESS_KEY_ID", "value": "a"}]},

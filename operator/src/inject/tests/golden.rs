@@ -95,7 +95,7 @@ fn a_plain_pod_gets_the_whole_sidecar() {
 }
 
 #[test]
-fn a_pod_with_everything_of_its_own_keeps_it_all() {
+fn a_pod_that_has_everything_itself_keeps_it_all() {
     let mut rich = pod(&[("kubectl.kubernetes.io/default-container", "helper"), ("a~b/c", "kept")]);
     rich["metadata"]["labels"] = json!({"app": "web"});
     rich["spec"] = json!({

@@ -51,7 +51,7 @@ fn a_guaranteed_pod_stays_guaranteed() {
 }
 
 #[test]
-fn within_the_resources_of_the_pod_the_sidecar_claims_none_of_its_own() {
+fn within_the_resources_of_the_pod_the_sidecar_claims_none_for_itself() {
     let whole =
         json!({"requests": {"cpu": "100m", "memory": "64Mi"}, "limits": {"cpu": "100m", "memory": "64Mi"}});
     let policys =

@@ -136,7 +136,7 @@ fn nothing_that_cannot_be_served_as_it_is_written_reaches_a_service() {
 }
 
 #[test]
-fn rules_of_one_name_get_names_of_their_own() {
+fn rules_of_one_name_get_distinct_names() {
     let index = index();
     let rule = |path: &str| {
         format!(
@@ -235,7 +235,7 @@ fn a_route_is_only_for_the_port_that_it_names() {
 }
 
 #[test]
-fn a_listener_with_routes_of_its_own_keeps_them_and_calls_of_grpc_come_before_others() {
+fn a_listener_with_its_own_routes_keeps_them_and_calls_of_grpc_come_before_others() {
     let index = index();
     let to = format!("{{{WEB}, rules: [{{backendRefs: [{{name: next, port: 7070}}]}}]}}");
     testing::route(&index, "shop", "a", &to);

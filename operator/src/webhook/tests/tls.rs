@@ -118,7 +118,7 @@ async fn reviews_get_responses_over_both_protocols() {
 }
 
 #[tokio::test]
-async fn each_admission_of_a_busy_api_server_has_a_connection_of_its_own() {
+async fn each_admission_of_a_busy_api_server_has_its_own_connection() {
     let (root, config) = identity();
     let server = start(Webhook::with_policy().router, config, SOON).await;
     let mut open = Vec::new();

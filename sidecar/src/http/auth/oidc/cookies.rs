@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_at_one_host_have_cookies_of_their_own_names() {
+    fn logins_at_one_host_have_cookies_with_distinct_names() {
         let [one, other] =
             ["one", "other"].map(|name: &str| Jar { name: name.to_owned(), domain: None, secure: true });
         let mut lines = one.set_session(&"a".repeat(PIECE + 1), 60, 0).unwrap();

@@ -43,7 +43,7 @@ impl Step<'_> {
         let (request, edits, origin) = (self.call.request, &self.call.edits, &self.caching.origin);
         let mut keys = HashSet::new();
         let public = self.caching.is_public(request);
-        // Nothing else is kept of what has a site, a host or a path of its own, and the store need not be asked for it.
+        // Nothing else is kept of what has its own site, host or path, and the store need not be asked for it.
         let is_kept = public || self.call.site.is_none() && edits.host.is_none() && edits.path.is_none();
         if is_kept && action != CacheAction::Delete {
             keys.insert(self.key);

@@ -84,7 +84,7 @@ fn a_range_is_kept_where_it_is_and_without_checksums() {
 }
 
 #[test]
-fn each_version_has_an_id_of_its_own() {
+fn each_version_has_its_own_id() {
     let object = format!("{OBJECT}Content-Length: 10\r\nx-amz-version-id: 1\r\n");
     let id = |lines: &str| keep("", lines).unwrap().stored_id();
     assert_eq!(id(&object), id(&format!("{object}Cache-Control: max-age=5\r\n")));
