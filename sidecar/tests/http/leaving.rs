@@ -72,15 +72,15 @@ async fn a_client_in_http2_that_still_comes_is_not_sent_away_before_it_has_asked
     let mut stream = TcpStream::connect(sidecar.address()).await.unwrap();
     let mut kinds = Vec::new();
     // The second one acknowledges those of the client.
-    for (sent, awaited, count) in
+    for (sent, expected, count) in
         [(&[http2::PREFACE, SETTINGS_FRAME].concat()[..], SETTINGS, 2), (GET, HEADERS, 1)]
     {
         stream.write_all(sent).await.unwrap();
         kinds.clear();
-        while kinds.iter().filter(|kind| **kind == awaited).count() < count {
+        while kinds.iter().filter(|kind| **kind == expected).count() < count {
             kinds.push(in_time("a frame", Frame::read(&mut stream)).await.unwrap().kind);
         }
-        assert!(awaited == HEADERS || !kinds.contains(&GOAWAY), "{kinds:?}");
+        assert!(expected == HEADERS || !kinds.contains(&GOAWAY), "{kinds:?}");
     }
     while !kinds.contains(&GOAWAY) {
         kinds.push(in_time("the end", Frame::read(&mut stream)).await.unwrap().kind);
