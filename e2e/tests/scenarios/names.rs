@@ -48,7 +48,7 @@ async fn an_annotation_is_all_that_changes_in_an_application_and_a_backend_kille
         let (short, full) = (Load::of(ns, "short").await?, Load::of(ns, "full").await?);
         for load in [&short, &full] {
             let shares = load.more(300).await?;
-            ensure!(shares.len() == 3, "three backends answer {}: {shares:?}", load.pod);
+            ensure!(shares.len() == 3, "three backends respond {}: {shares:?}", load.pod);
         }
         crash(ns, &web[0].name_any()).await?;
         short.more(200).await?;
@@ -153,7 +153,7 @@ async fn an_application_on_the_port_of_a_service_is_balanced_where_connections_a
         ns.apply(&[listening_client()]).await?;
         let load = Load::of(ns, "client").await?;
         let shares = load.more(300).await?;
-        ensure!(shares.len() == 3, "three backends answer: {shares:?}");
+        ensure!(shares.len() == 3, "three backends respond: {shares:?}");
         let pod = ns.ready("client").await?;
         let noted =
             pod.annotations().get(annotations::REDIRECTED).context("the pod has no redirected Service")?;

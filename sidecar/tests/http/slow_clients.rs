@@ -1,5 +1,5 @@
 //! Clients that read their last response slowly get all of it, whatever they send meanwhile: once a connection is closed, that is
-//! answered by a reset, which takes away what is still on its way.
+//! met with a reset, which takes away what is still on its way.
 
 use std::{sync::Arc, time::Duration};
 
