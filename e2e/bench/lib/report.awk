@@ -42,7 +42,7 @@ function line(k, peer,    n, i, ratios, ours, theirs, ratio, r, note) {
   if (n == count[k, "ours"]) ratio = median(ratios, n)
   else { ratio = theirs > 0 ? ours / theirs : 0; low = ratio; high = ratio }
   ratio_min = low; ratio_max = high
-  note = verdict(k, peer, ratio, ours)
+  note = assessment(k, peer, ratio, ours)
   if (shown++) printf "%-56s %-4s %-22s", "", "", ""
   else printf "%-56s %-4s %-22s", name[k], unit[k], spread(ours, ours_min, ours_max, decimals[k])
   printf "  %-30s  %-24s  %s\n", peer == "reach" ? "-" : peer " " spread(theirs, peer_min, peer_max, decimals[k]), spread(ratio, ratio_min, ratio_max, 2), note
@@ -53,7 +53,7 @@ function line(k, peer,    n, i, ratios, ours, theirs, ratio, r, note) {
 }
 
 # What was to be reached, and whether it was: for the peer that the figure is to be held against.
-function verdict(k, peer, ratio, ours,    text, limit, sign) {
+function assessment(k, peer, ratio, ours,    text, limit, sign) {
   if (peer == "reach") {
     is_reached = ours <= reach[k] + 0
     return "<= " reach[k] " " unit[k] ": " (is_reached ? "reached" : "NOT reached")
