@@ -42,7 +42,7 @@ impl Newcomers {
             let (served, failures, stop) = (Arc::clone(&served), Arc::clone(&failures), Arc::clone(&stop));
             thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
-                    if let Err(error) = ask(|| TcpStream::connect(address)) {
+                    if let Err(error) = request(|| TcpStream::connect(address)) {
                         failures.lock().unwrap().push(error.to_string());
                     }
                     served.fetch_add(1, Ordering::Relaxed);
@@ -65,7 +65,7 @@ impl Newcomers {
 }
 
 /// A request whose response is that of the backend called "one", whatever kind of listener passes it on.
-fn ask<S: Read + Write>(connect: impl FnOnce() -> io::Result<S>) -> io::Result<()> {
+fn request<S: Read + Write>(connect: impl FnOnce() -> io::Result<S>) -> io::Result<()> {
     let mut stream = connect()?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: test\r\n\r\n")?;
     let mut response = Vec::new();
@@ -120,7 +120,7 @@ fn a_listener_that_cannot_move_goes_on_and_disturbs_no_other() {
     let newcomers = [stuck, moving].map(|port| Newcomers::start(([127, 0, 0, 1], port).into()));
     subject.config["http"] = at("0.0.0.0");
     subject.write();
-    ask(|| TcpStream::connect(("127.0.0.2", moving))).unwrap();
+    request(|| TcpStream::connect(("127.0.0.2", moving))).unwrap();
     // It is tried again after one second, and after two.
     let start = Instant::now();
     retry("two more tries", || (start.elapsed() > Duration::from_secs(4)).then_some(()));
@@ -145,7 +145,7 @@ fn a_unix_socket_is_there_whatever_its_listener_is_called() {
         subject.config["http"] = listener(&format!("renamed-{round}"));
         subject.write();
         for _ in 0..REQUESTS {
-            ask(|| UnixStream::connect(&path)).unwrap();
+            request(|| UnixStream::connect(&path)).unwrap();
         }
     }
     subject.config["http"] = json!([]);
