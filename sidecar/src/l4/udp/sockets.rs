@@ -240,6 +240,7 @@ mod tests {
         assert_eq!((of_session, of_next), (vec![b"client".to_vec()], vec![b"other".to_vec()]));
         assert_eq!(bind(&address.into(), 1).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
+
     #[test]
     fn an_address_is_shared_until_the_last_listener_has_released_it() {
         let (one, first) = bind(&loopback(), 1).unwrap();
