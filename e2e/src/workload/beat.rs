@@ -22,9 +22,7 @@ use super::{get::Client, say, server};
 
 /// In front of the names of the pods, so that their keys are found.
 const PREFIX: &str = "beat/";
-/// What others wrote is looked at this often.
-const LOOK: Duration = Duration::from_millis(5);
-/// And who the others are.
+/// The keys of the others are listed this often.
 const FIND: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_secs(5);
 /// Arrivals and failures that are kept; older ones make room.
@@ -39,6 +37,9 @@ pub struct Beat {
     /// Writes a second.
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u32).range(1..=1000))]
     rate: u32,
+    /// Reads a second. An arrival is noted up to one read late.
+    #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=1000))]
+    read_rate: u32,
     /// Serve what was seen up to now, by any path, on this port.
     #[arg(long)]
     report_port: u16,
@@ -94,7 +95,7 @@ impl Beat {
         tokio::spawn(server::serve(listener, None, stop.clone(), handler));
         let writing =
             write(Client::new(self.url.clone())?, &name, Duration::from_secs(1) / self.rate, &beats);
-        let reading = read(Client::new(self.url)?, &name, &beats);
+        let reading = read(Client::new(self.url)?, &name, Duration::from_secs(1) / self.read_rate, &beats);
         say(&format!("{name} writes {PREFIX}{name}"));
         tokio::select! {
             () = stop.cancelled() => Ok(()),
@@ -118,8 +119,8 @@ async fn write(mut client: Client, name: &str, period: Duration, beats: &Mutex<B
     }
 }
 
-async fn read(mut client: Client, name: &str, beats: &Mutex<Beats>) {
-    let mut ticks = interval(LOOK);
+async fn read(mut client: Client, name: &str, period: Duration, beats: &Mutex<Beats>) {
+    let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut finding = interval(FIND);
     let mut target = None;

@@ -24,9 +24,10 @@ pub(super) fn store(name: &str) -> Value {
     policy
 }
 
-/// A Deployment whose pods each write their own key, and read those of the others.
+/// A Deployment whose pods each write their own key, and read those of the others. They read seldom: at the rate of the
+/// bench, a dozen of them take more than a core from the cluster.
 pub(super) fn group(name: &str, replicas: u32) -> Value {
-    let beat = container("app", &["beat", "--report-port", &REPORT_PORT.to_string()]);
+    let beat = container("app", &["beat", "--read-rate", "4", "--report-port", &REPORT_PORT.to_string()]);
     opted_in(deployment(name, replicas, pod_spec(&[beat])))
 }
 
