@@ -18,7 +18,7 @@ pub struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// Starts an opted-in pod that asks the listener at this port 100 times a second, and waits for its first responses.
+    /// Starts an opted-in pod that asks the listener at this port 50 times a second, and waits for its first responses.
     pub async fn start(namespace: &'a Namespace, pod: &str, port: u16) -> Result<Self> {
         namespace.apply(&[Self::manifest(pod, port)]).await?;
         Self::of(namespace, pod).await
@@ -31,7 +31,7 @@ impl<'a> Load<'a> {
     }
 
     pub fn arguments<'b>(url: &'b str, report_port: &'b str) -> [&'b str; 9] {
-        ["load", "--url", url, "--report-port", report_port, "--rate", "100", "--concurrency", "8"]
+        ["load", "--url", url, "--report-port", report_port, "--rate", "50", "--concurrency", "8"]
     }
 
     /// The load in a pod that is there already.
