@@ -1,6 +1,6 @@
 //! Manifests of the scenarios, as JSON that a scenario may change before it applies them.
 //!
-//! All pods keep to the *restricted* Pod Security Standard and ask for next to no CPU, so that many run on two cores.
+//! All pods keep to the *restricted* Pod Security Standard and ask for little CPU, so that many run on two cores.
 
 use std::env;
 
@@ -11,6 +11,8 @@ use serde_json::{Map, Value, json};
 pub const BACKEND_PORT: u16 = 8080;
 /// Where a load serves its report.
 pub const REPORT_PORT: u16 = 8081;
+/// What each container asks for. A request is also a weight: with 1m, a container on a busy node waits seconds for a core.
+const CPU: &str = "10m";
 
 /// The image of `workload`, which also has a shell. E2E_WORKLOAD_IMAGE names another one, for a cluster that pulls it.
 pub fn workload_image() -> String {
@@ -25,7 +27,7 @@ pub fn container(name: &str, arguments: &[&str]) -> Value {
         "image": workload_image(),
         "imagePullPolicy": "IfNotPresent",
         "args": arguments,
-        "resources": {"requests": {"cpu": "1m", "memory": "8Mi"}},
+        "resources": {"requests": {"cpu": CPU, "memory": "8Mi"}},
         "securityContext": {
             "allowPrivilegeEscalation": false,
             "capabilities": {"drop": ["ALL"]},
@@ -135,14 +137,14 @@ pub fn service(name: &str) -> Value {
     })
 }
 
-/// A policy with these listeners, whose sidecars ask for next to no CPU.
+/// A policy with these listeners, whose sidecars ask for little CPU.
 pub fn policy(name: &str, listeners: &[Value]) -> Value {
     json!({
         "apiVersion": "sidecar.io/v1alpha1",
         "kind": "SidecarPolicy",
         "metadata": {"name": name},
         "spec": {
-            "injection": {"resources": {"requests": {"cpu": "1m", "memory": "16Mi"}}, "drainTimeout": "5s"},
+            "injection": {"resources": {"requests": {"cpu": CPU, "memory": "16Mi"}}, "drainTimeout": "5s"},
             "http": listeners,
         },
     })

@@ -115,6 +115,21 @@ start_parts() {
   await_part 30 controller-manager account_ready || return 1
   kube apply -f "$HERE/manifests/coredns.yaml" >/dev/null || return 1
   await 60 "DNS" dns_ready || { kube -n kube-system describe pods | tail -15 >&2; return 1; }
+  weigh_pods
+}
+
+# All containers share one control group, which has the weight of one process. Here they also share the cores with the parts of two
+# clusters, each of which weighs as much: unless the group weighs as much as four, requests and probes in pods wait seconds for a core.
+# Much more starves the API server instead. The group is there once a pod runs.
+weigh_pods() {
+  local v1=/sys/fs/cgroup/cpu/k8s.io/cpu.shares v2=/sys/fs/cgroup/k8s.io/cpu.weight
+  if [[ -w $v1 ]]; then
+    echo 4096 >"$v1"
+  elif [[ -w $v2 ]]; then
+    echo 400 >"$v2"
+  else
+    say "the pods' share of the CPU cannot be set: scenarios may time out on a busy machine"
+  fi
 }
 
 start_etcd() {
