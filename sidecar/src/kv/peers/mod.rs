@@ -141,7 +141,9 @@ impl Peers {
             Err(error) => {
                 self.local.stats.refused_peer();
                 if self.log_limiter.may("greet") {
-                    tracing::warn!(peer = ?address, %error, "a connection that is not from a peer was refused");
+                    let peer = address.map(|peer| SocketAddr::new(peer.ip().to_canonical(), peer.port()));
+                    let peer = peer.map(tracing::field::display);
+                    tracing::warn!(peer, %error, "a connection that is not from a peer was refused");
                 }
             }
         }
