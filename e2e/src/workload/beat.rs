@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use clap::{Args, value_parser};
+use clap::Args;
 use http::{Method, Response, StatusCode, Uri};
 use http_body_util::Full;
 use serde::{Deserialize, Serialize};
@@ -35,14 +35,20 @@ pub struct Beat {
     #[arg(long, default_value = "http://127.0.0.1:7070")]
     url: Uri,
     /// Writes a second.
-    #[arg(long, default_value_t = 2, value_parser = value_parser!(u32).range(1..=1000))]
-    rate: u32,
+    #[arg(long = "rate", value_name = "RATE", default_value = "2", value_parser = period)]
+    write_period: Duration,
     /// Reads a second. An arrival is noted up to one read late.
-    #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=1000))]
-    read_rate: u32,
+    #[arg(long = "read-rate", value_name = "RATE", default_value = "200", value_parser = period)]
+    read_period: Duration,
     /// Serve what was seen up to now, by any path, on this port.
     #[arg(long)]
     report_port: u16,
+}
+
+/// The time from one to the next of so many a second.
+fn period(rate: &str) -> Result<Duration, &'static str> {
+    let rate = rate.parse::<f64>().ok().filter(|rate| (0.01..=1000.0).contains(rate));
+    rate.map(|rate| Duration::from_secs_f64(rate.recip())).ok_or("give a number from 0.01 to 1000")
 }
 
 /// What one pod has written and seen.
@@ -93,9 +99,8 @@ impl Beat {
             async move { Response::new(Full::new(Bytes::from(body))) }
         };
         tokio::spawn(server::serve(listener, None, stop.clone(), handler));
-        let writing =
-            write(Client::new(self.url.clone())?, &name, Duration::from_secs(1) / self.rate, &beats);
-        let reading = read(Client::new(self.url)?, &name, Duration::from_secs(1) / self.read_rate, &beats);
+        let writing = write(Client::new(self.url.clone())?, &name, self.write_period, &beats);
+        let reading = read(Client::new(self.url)?, &name, self.read_period, &beats);
         say(&format!("{name} writes {PREFIX}{name}"));
         tokio::select! {
             () = stop.cancelled() => Ok(()),

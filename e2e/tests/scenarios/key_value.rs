@@ -24,10 +24,11 @@ pub(super) fn store(name: &str) -> Value {
     policy
 }
 
-/// A Deployment whose pods each write their own key, and read those of the others. They read seldom: at the rate of the
-/// bench, a dozen of them take more than a core from the cluster.
+/// A Deployment whose pods each write their own key, and read those of the others. All together write four times a second,
+/// and each reads as often: at the rates of the bench, a dozen sidecars that are not optimised take more than a core from the cluster.
 pub(super) fn group(name: &str, replicas: u32) -> Value {
-    let beat = container("app", &["beat", "--read-rate", "4", "--report-port", &REPORT_PORT.to_string()]);
+    let (rate, port) = ((4.0 / f64::from(replicas)).to_string(), REPORT_PORT.to_string());
+    let beat = container("app", &["beat", "--rate", &rate, "--read-rate", "4", "--report-port", &port]);
     opted_in(deployment(name, replicas, pod_spec(&[beat])))
 }
 
@@ -117,15 +118,17 @@ async fn two_halves_that_were_cut_off_from_each_other_agree_again() -> Result<()
         let cluster = &ns.cluster;
         cluster.control(&["part", &here, &there]).await?;
         let during = async {
-            // Each half goes on for itself; what was on its way has arrived then.
-            is_whole(ns, left).await?;
+            let (reader, writer) = (left[0].name_any(), right[0].name_any());
+            // The next write may have begun before the cut. The one after it has not, and a third gives it time to arrive.
+            let after_cut = beats(ns, &writer).await?.written + 2;
+            eventually(SPREAD, &format!("{writer} goes on writing"), async || {
+                Ok((beats(ns, &writer).await?.written > after_cut).then_some(()))
+            })
+            .await?;
             is_whole(ns, right).await?;
-            let heard =
-                async || anyhow::Ok(beats(ns, &left[0].name_any()).await?.seen.remove(&right[0].name_any()));
-            let before = heard().await?;
-            is_whole(ns, right).await?;
             is_whole(ns, left).await?;
-            ensure!(heard().await? == before, "the halves still talk");
+            let heard = beats(ns, &reader).await?.seen.remove(&writer);
+            ensure!(heard.is_some_and(|heard| heard < after_cut), "the halves still talk: {heard:?}");
             Ok(())
         }
         .await;
