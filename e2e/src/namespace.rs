@@ -17,7 +17,7 @@ use k8s_openapi::{
     },
 };
 use kube::{
-    Api, Client, Resource,
+    Api, Client, Resource, ResourceExt,
     api::{DeleteParams, ListParams, LogParams, ObjectMeta, PostParams},
     client::Body,
 };
@@ -200,6 +200,22 @@ impl Namespace {
         let pods = self.api::<Pod>();
         eventually(PODS, &format!("pod {pod} is gone"), async || {
             Ok(pods.get_opt(pod).await?.is_none().then_some(()))
+        })
+        .await
+    }
+
+    /// Deletes all pods without grace, each by its own request: the API server ends one after a minute, which hundreds of pods can take.
+    pub async fn delete_pods(&self) -> Result<()> {
+        let (pods, at_once) = (self.api::<Pod>(), DeleteParams::default().grace_period(0));
+        for pod in pods.list_metadata(&ListParams::default()).await? {
+            match pods.delete(&pod.name_any(), &at_once).await {
+                // The cluster collects a pod without a node as soon as it is marked, and may be quicker than this request.
+                Err(kube::Error::Api(status)) if status.is_not_found() => {}
+                deleted => deleted.map(drop).with_context(|| format!("cannot delete {}", pod.name_any()))?,
+            }
+        }
+        eventually(PODS, "all pods are gone", async || {
+            Ok(pods.list_metadata(&ListParams::default().limit(1)).await?.items.is_empty().then_some(()))
         })
         .await
     }

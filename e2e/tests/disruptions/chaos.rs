@@ -91,12 +91,7 @@ async fn an_operator_that_is_killed_again_and_again_lets_no_pod_start_bare_and_r
                 "{with_sidecar} of {} have a sidecar",
                 all.len()
             );
-            let now = DeleteParams { grace_period_seconds: Some(0), ..DeleteParams::default() };
-            pods.delete_collection(&now, &ListParams::default()).await?;
-            eventually(SOON, "all pods are deleted", async || {
-                Ok(pods.list(&ListParams::default().limit(1)).await?.items.is_empty().then_some(()))
-            })
-            .await?;
+            ns.delete_pods().await?;
             over.set(true);
             Ok(())
         };

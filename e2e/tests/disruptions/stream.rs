@@ -11,7 +11,7 @@ use e2e::{
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
     ResourceExt,
-    api::{DeleteParams, ListParams, PostParams},
+    api::{ListParams, PostParams},
 };
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval};
@@ -62,7 +62,5 @@ pub(crate) async fn created_during(
     for pod in &pods {
         sidecar(pod).with_context(|| format!("pod {} is bare", pod.name_any()))?;
     }
-    let now = DeleteParams { grace_period_seconds: Some(0), ..DeleteParams::default() };
-    ns.api::<Pod>().delete_collection(&now, &ListParams::default()).await?;
-    Ok(())
+    ns.delete_pods().await
 }
