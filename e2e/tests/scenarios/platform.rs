@@ -165,6 +165,11 @@ async fn an_image_that_does_not_start_reaches_only_the_first_pods() -> Result<()
         ns.apply_policy(&web).await?;
         phase("Canary").await?;
         ns.apply(&[Load::manifest("first", 9000)]).await?;
+        // The kubelet's time is not the operator's.
+        ns.pod_when("first", "has an image that is refused", |pod| {
+            json!(pod.status).to_string().contains("InvalidImageName")
+        })
+        .await?;
         phase("Halted").await?;
         // The next one has the image before it.
         ns.rolled_out("web").await?;
