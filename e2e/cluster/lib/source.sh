@@ -118,8 +118,8 @@ start_parts() {
   weigh_pods
 }
 
-# All containers share one control group, which has the weight of one process. Here they also share the cores with the parts of two
-# clusters, each of which weighs as much: unless the group weighs as much as four, requests and probes in pods wait seconds for a core.
+# All containers share one control group, which has the weight of one process. Here they also share the cores with the parts of the
+# cluster, each of which weighs as much: unless the group weighs as much as four, requests and probes in pods wait seconds for a core.
 # Much more starves the API server instead. The group is there once a pod runs.
 weigh_pods() {
   local v1=/sys/fs/cgroup/cpu/k8s.io/cpu.shares v2=/sys/fs/cgroup/k8s.io/cpu.weight
