@@ -55,9 +55,10 @@ use crate::units::Duration;
 pub const VERSION: u32 = 1;
 
 /// The newest version that this release reads. Older sidecars would refuse a listener with `tls.identity`, and everything else with it,
-/// ignore `routes`, logins and who the clients behind a proxy are, and open a listener with a captured name on 127.0.0.1. Where these are used, the configuration is written in a version
+/// ignore `routes`, logins and who the clients behind a proxy are, open a listener with a captured name on 127.0.0.1, and reject a listener
+/// with a route's `retry`. Where these are used, the configuration is written in a version
 /// for each, and the older ones have [what their sidecars can do](SidecarConfig::for_version).
-pub const NEWEST_VERSION: u32 = 4;
+pub const NEWEST_VERSION: u32 = 5;
 
 /// Everything that one sidecar does.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -10,8 +10,11 @@ use super::{
 const IDENTITIES: u32 = 2;
 const ROUTES: u32 = 3;
 const PROXIES: u32 = 4;
+/// The first version with `retry` in routes. Older sidecars reject a listener that has an unknown field in a route.
+/// A listener's `retries` and `http2` need no version: older sidecars log unknown fields there and ignore them.
+const ROUTE_RETRIES: u32 = 5;
 
-const _: () = assert!(PROXIES == NEWEST_VERSION);
+const _: () = assert!(ROUTE_RETRIES == NEWEST_VERSION);
 
 impl SidecarConfig {
     /// The version that a sidecar must know to do all of this.
@@ -24,9 +27,10 @@ impl SidecarConfig {
         let http = self.http.iter().map(HttpListener::version);
         let tcp = self.tcp.iter().map(TcpListener::version);
         let keys = self.aws_credentials.as_ref().map(|_| PROXIES);
-        let mut routes = self.http.iter().flat_map(|listener| &listener.routes);
-        let split = routes.any(HttpRoute::splits_by_user).then_some(PROXIES);
-        let parts = captured.into_iter().chain(composed).chain(grpc).chain(keys).chain(split);
+        let routes = || self.http.iter().flat_map(|listener| &listener.routes);
+        let split = routes().any(HttpRoute::splits_by_user).then_some(PROXIES);
+        let retry = routes().any(|route| route.retry.is_some()).then_some(ROUTE_RETRIES);
+        let parts = captured.into_iter().chain(composed).chain(grpc).chain(keys).chain(split).chain(retry);
         http.chain(tcp).chain(parts).max().unwrap_or(VERSION)
     }
 
@@ -60,6 +64,10 @@ impl SidecarConfig {
             // They would refuse a split by nothing that they know. By chance, each site has its share at least.
             let routes = config.http.iter_mut().flat_map(|listener| &mut listener.routes);
             routes.filter(|route| route.splits_by_user()).for_each(|route| route.split_by = None);
+        }
+        if version < ROUTE_RETRIES {
+            let routes = config.http.iter_mut().flat_map(|listener| &mut listener.routes);
+            routes.for_each(|route| route.retry = None);
         }
         for listener in config.http.iter_mut().filter(|listener| listener.version() > version) {
             let missing = match (listener.has_logins(), listener.version()) {
@@ -289,5 +297,22 @@ mod tests {
             assert!(unresolved.message.contains("older than its authentication"), "{}", unresolved.message);
             assert!(!listener.settings.sidekick.metrics);
         }
+    }
+
+    #[test]
+    fn older_sidecars_get_routes_without_retry() {
+        let config = |route: serde_json::Value| -> SidecarConfig {
+            let sites = json!([{"name": "s", "backends": [{"addresses": ["10.0.0.1:80"]}]}]);
+            let listener = json!({
+                "name": "a", "port": 1, "sites": sites, "routes": [route],
+                "retries": {"attempts": 1}, "http2": {"pingInterval": "5m"},
+            });
+            serde_json::from_value(json!({"http": [listener]})).unwrap()
+        };
+        let with_retry = config(json!({"name": "a", "retry": {"attempts": 3}}));
+        let without_retry = config(json!({"name": "a"}));
+        assert_eq!((with_retry.version(), without_retry.version()), (5, 3));
+        assert_eq!(with_retry.for_version(5), with_retry);
+        assert_eq!(with_retry.for_version(4), without_retry);
     }
 }

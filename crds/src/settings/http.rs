@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::{
     AccessLog, AwsSigv4Settings, BackendLimits, Balance, DownAnswer, Form, HEADER_PATTERN, HOST_PATTERN,
-    HealthCheck, HttpRoute, MAX_RATE_LIMITS, OnClientClose, OutlierDetection, RateLimit, Retries,
-    SidekickPaths, Timeouts, TrafficDistribution, is_default, loopback,
+    HealthCheck, Http2Settings, HttpRoute, MAX_RATE_LIMITS, OnClientClose, OutlierDetection, RateLimit,
+    Retries, SidekickPaths, Timeouts, TrafficDistribution, is_default, loopback,
 };
 use crate::{
     schema,
@@ -187,10 +187,16 @@ pub struct HttpSettings {
     #[schemars(!skip_serializing_if)]
     pub timeouts: Timeouts,
 
-    /// When a request is retried.
+    /// Which requests are retried, how often and how soon. When any field other than `slow` is set, a retry may go to
+    /// the same backend if there is no other. The retry budget still applies.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     pub retries: Retries,
+
+    /// Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends. Changes
+    /// apply to new connections.
+    #[serde(skip_serializing_if = "is_default")]
+    pub http2: Http2Settings,
 
     /// What happens to a request whose client has closed its sending side. Answer: the response is sent, as clients
     /// expect that only announce the end of their requests. Cancel: the request is cancelled, which saves backends
@@ -290,12 +296,14 @@ impl<F: Form> Site<F> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SiteSettings {
-    /// Protocol to the backends. Http1: HTTP/1.1. Http2: HTTP/2, as gRPC needs it; in plain text without negotiation,
-    /// and over TLS a backend that does not agree (ALPN h2) fails. Auto: over TLS what the backend prefers, in plain
-    /// text HTTP/1.1. A listener accepts both from its clients in any case.
-    #[serde(skip_serializing_if = "is_default")]
-    #[schemars(!skip_serializing_if)]
-    pub protocol: Protocol,
+    /// Protocol to the backends. Http1: HTTP/1.1. Http2: HTTP/2; in plain text with prior knowledge, and over TLS a
+    /// backend that does not negotiate it (ALPN h2) fails. Auto: over TLS what the backend prefers, in plain text
+    /// HTTP/1.1. The default is Http1, unless all backends are Service ports whose `appProtocol` is
+    /// `kubernetes.io/h2c`, `h2c`, `http2` or `grpc`: then it is Http2 in plain text and Auto over TLS. Unless the
+    /// protocol is Http2, a gRPC call still goes over HTTP/2, and falls back to HTTP/1.1 if the backend does not speak
+    /// it. WebSocket upgrades always use HTTP/1.1. A listener accepts both protocols from its clients in any case.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<Protocol>,
 
     /// Replaces the client's `Host` in requests and checks, for servers that depend on it. A `Host` that the request's
     /// signature covers, as S3's does, stays.
@@ -308,9 +316,7 @@ pub struct SiteSettings {
     pub only_by_route: bool,
 }
 
-/// What is spoken with the backends of a site. Http1: HTTP/1.1. Http2: HTTP/2, as gRPC needs it; in plain text without asking,
-/// over TLS a backend that does not agree to it (ALPN h2) fails. Auto: over TLS what the backend prefers, in plain text
-/// HTTP/1.1.
+/// The HTTP version that is used with the backends of a site.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub enum Protocol {

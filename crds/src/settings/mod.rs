@@ -15,6 +15,7 @@ mod files;
 mod form;
 mod health;
 mod http;
+mod http2;
 mod jwt;
 mod kv;
 mod limits;
@@ -61,6 +62,7 @@ pub use http::{
     HttpListener, HttpProxyProtocol, HttpSettings, MAX_SITES, MAX_TRUSTED_PROXIES, Protocol, Site,
     SiteSettings,
 };
+pub use http2::{HTTP2_WINDOW_RANGE, Http2Settings, MIN_PING_INTERVAL};
 pub use jwt::{
     ClaimHeader, ClaimRule, JwksSettings, JwtAlgorithm, JwtSettings, LONGEST_LEEWAY, LONGEST_REFRESH,
     MAX_AUDIENCES, MAX_CLAIM_HEADERS, MAX_CLAIM_VALUES, MAX_CLAIMS, SHORTEST_REFRESH,
@@ -72,7 +74,9 @@ pub use kv::{
 pub use limits::{LONGEST_PERIOD, MAX_RATE_LIMITS, RateLimit, RateLimitScope};
 pub use oidc::{LONGEST_SESSION, MAX_REDIRECT_HOSTS, MAX_SCOPES, OidcSettings, SHORTEST_SESSION};
 pub use patterns::{HEADER_PATTERN, HOST_PATTERN, SERVER_NAME_PATTERN};
-pub use retries::{OnClientClose, Retries};
+pub use retries::{
+    GrpcCode, MAX_RETRY_ATTEMPTS, METHOD_PATTERN, OnClientClose, RETRY_CODE_RANGE, Retries, RetryPolicy,
+};
 pub use route::{BackendRef, HttpRoute, MAX_MATCHES, MAX_SHARE, OnSiteDown, RouteTimeouts, SplitBy};
 pub use route_check::FirstMatches;
 pub use route_filter::{

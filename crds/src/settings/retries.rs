@@ -1,10 +1,22 @@
 //! When a request is sent again, and what becomes of it when its client goes.
 
+use std::ops::RangeInclusive;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::units::Duration;
+
+pub const MAX_RETRY_ATTEMPTS: u32 = 10;
+
+/// The HTTP statuses that a [`RetryPolicy`] may list.
+pub const RETRY_CODE_RANGE: RangeInclusive<u16> = 400..=599;
+
+/// An HTTP method in upper case.
+pub const METHOD_PATTERN: &str = "^[A-Z][A-Z0-9_-]*$";
+
 /// When a request is retried.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Retries {
     /// Retries a GET or HEAD at another backend whenever its response has not begun within `timeouts.firstByte`: for
@@ -12,6 +24,81 @@ pub struct Retries {
     /// sign that the backend is at fault and not the request: a check made then fails, or it has served no request
     /// meanwhile while others have.
     pub slow: bool,
+
+    #[serde(flatten)]
+    pub policy: RetryPolicy,
+}
+
+/// Which requests are retried, how often and how soon. When any field is set, a retry may go to the same backend if
+/// there is no other. The retry budget still applies.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RetryPolicy {
+    /// Max number of retries after the first try. 0 disables retries of requests that a backend may have processed.
+    /// The default is 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = MAX_RETRY_ATTEMPTS))]
+    pub attempts: Option<u32>,
+
+    /// HTTP statuses, from 400 to 599, that cause a retry. The default is 502, 503 and 504.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 200),
+        inner(range(min = *RETRY_CODE_RANGE.start(), max = *RETRY_CODE_RANGE.end())),
+        extend("x-kubernetes-list-type" = "atomic")
+    )]
+    pub codes: Option<Vec<u16>>,
+
+    /// gRPC statuses, such as UNAVAILABLE, that cause a retry of a gRPC call, whatever `methods` says, if the backend
+    /// sent the status before any response headers. By default there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), extend("x-kubernetes-list-type" = "atomic"))]
+    pub grpc_codes: Option<Vec<GrpcCode>>,
+
+    /// Methods, in upper case, of requests that may be retried after a backend may have processed them. A body is
+    /// replayed if it has at most 64 KiB. The default is GET, HEAD and OPTIONS without a body.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 16),
+        inner(length(min = 1, max = 32), regex(pattern = METHOD_PATTERN)),
+        extend("x-kubernetes-list-type" = "atomic")
+    )]
+    pub methods: Option<Vec<String>>,
+
+    /// Minimum delay before a retry. It doubles for each further retry, up to ten times this value, and has jitter.
+    /// By default there is no delay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backoff: Option<Duration>,
+}
+
+/// A gRPC status other than OK.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[schemars(inline)]
+pub enum GrpcCode {
+    Cancelled = 1,
+    Unknown = 2,
+    InvalidArgument = 3,
+    DeadlineExceeded = 4,
+    NotFound = 5,
+    AlreadyExists = 6,
+    PermissionDenied = 7,
+    ResourceExhausted = 8,
+    FailedPrecondition = 9,
+    Aborted = 10,
+    OutOfRange = 11,
+    Unimplemented = 12,
+    Internal = 13,
+    Unavailable = 14,
+    DataLoss = 15,
+    Unauthenticated = 16,
+}
+
+impl GrpcCode {
+    /// Returns the value of `grpc-status`.
+    pub fn number(self) -> u8 {
+        self as u8
+    }
 }
 
 /// What happens to a request whose client has closed its sending side. Answer: the response is sent, as clients
@@ -23,4 +110,32 @@ pub enum OnClientClose {
     #[default]
     Answer,
     Cancel,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn grpc_codes_match_the_grpc_specification() {
+        let names = "[CANCELLED, UNKNOWN, INVALID_ARGUMENT, DEADLINE_EXCEEDED, NOT_FOUND, ALREADY_EXISTS, \
+                     PERMISSION_DENIED, RESOURCE_EXHAUSTED, FAILED_PRECONDITION, ABORTED, OUT_OF_RANGE, \
+                     UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS, UNAUTHENTICATED]";
+        let codes: Vec<GrpcCode> = serde_yaml::from_str(names).unwrap();
+        assert!(codes.into_iter().map(GrpcCode::number).eq(1..=16));
+    }
+
+    #[test]
+    fn only_set_retry_fields_are_serialized() {
+        for fields in [
+            json!({"slow": true}),
+            json!({"slow": false, "attempts": 0, "codes": []}),
+            json!({"slow": false, "grpcCodes": ["UNAVAILABLE"], "methods": ["PUT"], "backoff": "100ms"}),
+        ] {
+            let retries: Retries = serde_json::from_value(fields.clone()).unwrap();
+            assert_eq!(serde_json::to_value(retries).unwrap(), fields);
+        }
+    }
 }

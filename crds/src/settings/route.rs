@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{MAX_SITES, RequestMirror, RouteFilter, RouteMatch, default_weight, is_default};
+use super::{MAX_SITES, RequestMirror, RetryPolicy, RouteFilter, RouteMatch, default_weight, is_default};
 use crate::units::Duration;
 
 /// Matches, and filters, of one route.
@@ -73,6 +73,11 @@ pub struct HttpRoute {
     /// Time limits of the route's requests, instead of the listener's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeouts: RouteTimeouts,
+
+    /// Retries of the route's requests. Unset fields come from the listener's `retries`. When any field is set, a retry
+    /// may go to the same backend if there is no other. The retry budget still applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry: Option<RetryPolicy>,
 }
 
 impl HttpRoute {
@@ -101,7 +106,8 @@ pub struct BackendRef {
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
 
-    /// Port of the Service, by number. It is spoken to as the listener's first site is, and checked as all are.
+    /// Port of the Service, by number. It gets the settings of the listener's first site, and the listener's health
+    /// checks. If that site sets no `protocol`, the port's own `appProtocol` applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub port: Option<u16>,

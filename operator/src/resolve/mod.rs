@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use crds::{
     config::{
-        AddressFamily, Authentication, BackendSource, DnsBackend, HttpListener, PolicyReference,
+        AddressFamily, Authentication, BackendSource, DnsBackend, HttpListener, PolicyReference, Protocol,
         RateLimitScope, ServiceBackend, SidecarConfig, TcpListener, Transport, UdpListener,
         UnresolvedBackend, WeightedSource,
     },
@@ -136,6 +136,10 @@ impl<'a> Resolver<'a> {
             site.backends = self.backends(&spec.backends, &own);
         }
         self.add_routes(spec, &mut listener);
+        for site in &mut listener.sites {
+            // Sidecars treat Http1 like an unset protocol, so the configuration omits it.
+            site.settings.protocol.take_if(|protocol| *protocol == Protocol::Http1);
+        }
         self.leave_out_limits_of_users(&mut listener);
         Some(listener)
     }

@@ -2,7 +2,10 @@
 
 use std::{collections::HashMap, net::SocketAddr};
 
-use crds::config::{AwsCredentials, Balance, HealthCheck, HttpListener, HttpSettings, Site, Timeouts};
+use crds::config::{
+    AwsCredentials, Balance, HTTP2_WINDOW_RANGE, HealthCheck, Http2Settings, HttpListener, HttpSettings,
+    MIN_PING_INTERVAL, Site, Timeouts,
+};
 use serde_json::Value;
 
 use super::{
@@ -56,6 +59,7 @@ fn http(listener: &HttpListener, at: &mut At<'_>) {
     let settings = &listener.settings;
     health(&settings.health, &mut at.field("health"));
     timeouts(&settings.timeouts, &mut at.field("timeouts"));
+    http2(&settings.http2, &mut at.field("http2"));
     balance(settings, &mut at.field("hashHeader"));
     outliers(&settings.outlier_detection, at);
     stack::check(listener, at);
@@ -92,6 +96,23 @@ fn timeouts(timeouts: &Timeouts, at: &mut At<'_>) {
         if let Some(value) = value {
             not_zero(*value, &mut at.field(field));
         }
+    }
+}
+
+fn http2(settings: &Http2Settings, at: &mut At<'_>) {
+    let windows =
+        [("streamWindow", settings.stream_window()), ("connectionWindow", settings.connection_window())];
+    for (field, bytes) in windows {
+        if !HTTP2_WINDOW_RANGE.contains(&bytes) {
+            at.field(field).wrong("the window is out of range", "write a size from 64Ki to 1Gi");
+        }
+    }
+    if let Some(interval) = settings.ping_interval.filter(|interval| *interval < MIN_PING_INTERVAL) {
+        let remedy = format!("write at least {MIN_PING_INTERVAL}, or remove it to send no keepalive PING");
+        at.field("pingInterval").wrong(format!("{interval} is too short"), remedy);
+    }
+    if let Some(timeout) = settings.ping_timeout {
+        not_zero(timeout, &mut at.field("pingTimeout"));
     }
 }
 

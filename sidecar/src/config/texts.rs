@@ -4,7 +4,7 @@ use std::{str::FromStr, sync::LazyLock};
 
 use crds::{
     config::{
-        AWS_NAME_PATTERN, HEADER_PATTERN, HOST_PATTERN, ROLE_PATTERN, ROUTE_PATH_PATTERN,
+        AWS_NAME_PATTERN, HEADER_PATTERN, HOST_PATTERN, METHOD_PATTERN, ROLE_PATTERN, ROUTE_PATH_PATTERN,
         SERVER_NAME_PATTERN, VALUE_NAME_PATTERN,
     },
     units::{
@@ -44,6 +44,7 @@ pub(super) fn parser(schema: &Value) -> Option<Parser> {
             (Some(AWS_NAME_PATTERN.to_owned()), aws_name),
             (Some(HEADER_PATTERN.to_owned()), header_name),
             (Some(HOST_PATTERN.to_owned()), host_header),
+            (Some(METHOD_PATTERN.to_owned()), method),
             (Some(SERVER_NAME_PATTERN.to_owned()), server_name),
             (Some(VALUE_NAME_PATTERN.to_owned()), value_name),
         ]
@@ -59,6 +60,14 @@ fn pattern_of<T: schemars::JsonSchema>() -> Option<String> {
 
 fn unit<T: FromStr<Err = crds::units::UnitError>>(text: &str) -> Result<(), (String, String)> {
     text.parse::<T>().map(drop).map_err(|error| (error.message, error.remedy))
+}
+
+fn method(text: &str) -> Result<(), (String, String)> {
+    let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b"_-".contains(&byte);
+    if text.starts_with(|first: char| first.is_ascii_uppercase()) && text.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    Err((format!("{text:?} is not an HTTP method"), "write one method in upper case, such as PUT".to_owned()))
 }
 
 fn request_path(text: &str) -> Result<(), (String, String)> {

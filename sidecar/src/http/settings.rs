@@ -52,7 +52,7 @@ impl From<&HttpListener> for Settings {
             sidekick: config.sidekick,
             forwarded: config.forwarded_headers.then(|| Forwarded { own: net::own_address() }),
             accepts_proxy: config.proxy_protocol.accept,
-            timeouts: Timeouts::new(&config.timeouts, config.retries),
+            timeouts: Timeouts::new(&config.timeouts, &config.retries),
             max_body: config.max_body_size.as_ref().map_or(u64::MAX, ByteSize::bytes),
             cancels: config.on_client_close == OnClientClose::Cancel,
         }
@@ -60,7 +60,7 @@ impl From<&HttpListener> for Settings {
 }
 
 impl Timeouts {
-    fn new(config: &config::Timeouts, retries: Retries) -> Self {
+    fn new(config: &config::Timeouts, retries: &Retries) -> Self {
         Self {
             // Policies have the default written into them, so it does not show that a user wants it.
             blames_slow: retries.slow || config.first_byte != config::Timeouts::default().first_byte,

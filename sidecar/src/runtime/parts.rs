@@ -115,7 +115,7 @@ impl ListenerBuilder<'_> {
             sites.push(SiteInput {
                 name: site.name.clone(),
                 tls: self.client(&format!("sites[{index}].tls"), tls, TlsStart::AtOnce, problems),
-                protocol: Some(site.settings.protocol),
+                protocol: Some(site.settings.protocol.unwrap_or_default()),
                 backends: self.backends(own, &site.backends),
             });
         }

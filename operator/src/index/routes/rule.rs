@@ -70,6 +70,7 @@ impl Rule {
             on_site_down: None,
             split_by: None,
             timeouts: RouteTimeouts::default(),
+            retry: None,
         };
         let mut backends: Result<Vec<BackendRef>, String> = list(rule, "backendRefs").map(read).collect();
         let mut filters: Vec<Value> = list(rule, "filters").cloned().collect();

@@ -164,6 +164,7 @@ pub(super) fn rule(name: String, backend_refs: Vec<config::BackendRef>) -> HttpR
         on_site_down: None,
         split_by: None,
         timeouts: RouteTimeouts::default(),
+        retry: None,
     }
 }
 

@@ -134,8 +134,8 @@ impl Resolver<'_> {
 
 /// Calls of gRPC need HTTP/2.
 fn speaking(kind: RouteKind, mut site: Site) -> Site {
-    if kind == RouteKind::Grpc && site.settings.protocol == Protocol::Http1 {
-        site.settings.protocol = Protocol::Http2;
+    if kind == RouteKind::Grpc && site.settings.protocol.unwrap_or_default() == Protocol::Http1 {
+        site.settings.protocol = Some(Protocol::Http2);
     }
     site
 }

@@ -246,7 +246,7 @@ fn a_listener_with_its_own_routes_keeps_them_and_calls_of_grpc_come_before_other
     testing::route_object::<true>(&index, "shop", "b", &to);
     let Resolution { config, routes, .. } = resolved(&index);
     assert_eq!(rules(&config), [rule_to("b#1", &[("next:7070", 1)])]);
-    assert_eq!(config.http[0].sites[0].settings.protocol, crds::config::Protocol::Http2);
+    assert_eq!(config.http[0].sites[0].settings.protocol, Some(crds::config::Protocol::Http2));
     let refused = routes.iter().find(|(_, report)| report.route.key.name == "a").unwrap();
     assert_eq!(refused.1.accepted.as_ref().unwrap_err().reason, "Conflicted");
 }

@@ -62,7 +62,7 @@ pub(super) fn config(arguments: &Arguments, host_info: &HostInfo) -> Result<Side
             HostBalance::Random => Balance::Random,
         },
         // Object stores begin their responses soon.
-        retries: Retries { slow: true },
+        retries: Retries { slow: true, ..Retries::default() },
         forwarded_headers: true,
         down_answer: DownAnswer::BackendDown,
         sidekick: SidekickPaths { health: true, certificates: true, metrics: true },

@@ -112,6 +112,7 @@ fn upstreams(arguments: &Arguments) -> Result<(Vec<Site>, Vec<HttpRoute>), Strin
             on_site_down: None,
             split_by: None,
             timeouts: RouteTimeouts::default(),
+            retry: None,
         });
     }
     let is_whole = |route: &HttpRoute| route.matches.iter().all(|one| one.path == PathMatch::default());

@@ -76,9 +76,9 @@ mod tests {
     #[test]
     fn the_newest_version_that_is_known_is_read() {
         for (keys, newest) in [
-            (vec!["sidecar.v1.yaml", "sidecar.v4.yaml", "sidecar.v5.yaml"], Some("sidecar.v4.yaml")),
+            (vec!["sidecar.v1.yaml", "sidecar.v5.yaml", "sidecar.v6.yaml"], Some("sidecar.v5.yaml")),
             (vec!["sidecar.v0.yaml", "sidecar.v1.yaml"], Some("sidecar.v1.yaml")),
-            (vec!["sidecar.v5.yaml", "other.yaml", "..data"], None),
+            (vec!["sidecar.v6.yaml", "other.yaml", "..data"], None),
             (vec![], None),
         ] {
             assert_eq!(newest_known(keys), newest);
