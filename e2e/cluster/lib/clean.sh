@@ -63,6 +63,7 @@ restore_network() {
     done
   fi
   forwarding_rules -D
+  remove_unreachable_routes
   restore_kernel
 }
 

@@ -88,7 +88,7 @@ apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
 clientConnection: {kubeconfig: $RUN/proxy.conf}
 mode: nftables
-clusterCIDR: $(families 10.244.0.0/16 fd00:10:244::/56)
+clusterCIDR: $(families "$POD_RANGE_IPV4" "$POD_RANGE_IPV6")
 hostnameOverride: $NODE
 conntrack: {maxPerCore: 0}
 END
@@ -96,12 +96,13 @@ END
 
 # Forwarding between pods, and the machine's addresses for what pods send out of it.
 prepare_network() {
+  add_unreachable_routes
   set_kernel net/ipv4/ip_forward 1
-  masquerade ip 10.244.0.0/24 10.244.0.0/16
+  masquerade ip 10.244.0.0/24 "$POD_RANGE_IPV4"
   if [[ -f $RUN/ipv6 ]]; then
     keep_advertised_routes
     set_kernel net/ipv6/conf/all/forwarding 1
-    masquerade ip6 fd00:10:244::/64 fd00:10:244::/56
+    masquerade ip6 fd00:10:244::/64 "$POD_RANGE_IPV6"
   fi
   forwarding_rules -I
 }
@@ -151,5 +152,5 @@ forwarding_rules() {
       "$program" "$1" FORWARD "$direction" "$pods" -m comment --comment sidecar-operator-cluster -j ACCEPT 2>/dev/null ||
         [[ $1 == -D ]] || die "$program cannot let pods through its FORWARD chain" "set its policy to ACCEPT"
     done
-  done <<<$'iptables 10.244.0.0/16\nip6tables fd00:10:244::/56'
+  done <<<"iptables $POD_RANGE_IPV4"$'\n'"ip6tables $POD_RANGE_IPV6"
 }

@@ -13,6 +13,8 @@ kind_up() {
     kind create cluster --name "$KIND_CLUSTER" --kubeconfig "$RUN/kubeconfig" --wait 180s >&2 {CLUSTER_LOCK}>&-
   fi
   remember_provider kind
+  # The cluster only has IPv4. The route is in the node's container, and is removed with it.
+  add_unreachable_route "$POD_RANGE_IPV4" kind_exec
   load_images
 }
 
@@ -21,10 +23,16 @@ kind_down() {
   rm -rf "$RUN"
 }
 
+# kind_exec COMMAND...: runs the command in the node's container.
+kind_exec() {
+  local engine=docker
+  engine_responds docker || engine=podman
+  "$engine" exec "$KIND_CLUSTER-control-plane" "$@"
+}
+
 # The kubelet runs the API server as long as its manifest lies in the folder.
 kind_apiserver() {
-  local engine=docker from=/etc/kubernetes/manifests to=/etc/kubernetes
-  engine_responds docker || engine=podman
+  local from=/etc/kubernetes/manifests to=/etc/kubernetes
   [[ $1 == stop ]] || { from=/etc/kubernetes to=/etc/kubernetes/manifests; }
-  "$engine" exec "$KIND_CLUSTER-control-plane" sh -c "test ! -f $from/kube-apiserver.yaml || mv $from/kube-apiserver.yaml $to/"
+  kind_exec sh -c "test ! -f $from/kube-apiserver.yaml || mv $from/kube-apiserver.yaml $to/"
 }

@@ -38,6 +38,7 @@ announce() {
   say "  state of the run:           $RUN (certificates, etcd, containers, logs; removed by 'down')"
   say "  on this machine:            pod network 10.244.0.0/24, services 10.96.0.0/16, nftables tables, net.ipv4.ip_forward=1"
   ! has_ipv6 || say "                              fd00:10:244::/64, fd00:10:96::/112, net.ipv6.conf.all.forwarding=1"
+  say "                              unreachable routes for unused pod addresses"
 }
 
 install_packages() {

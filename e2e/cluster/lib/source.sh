@@ -17,6 +17,8 @@ source_up() {
     "$HERE/node-images/build" "$BIN"
     start_node
   fi
+  # Also for a node that was already running: a restart of the machine's network removes the routes.
+  add_unreachable_routes
   load_images
 }
 
