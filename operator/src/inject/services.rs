@@ -5,6 +5,9 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
 use crds::config::Transport;
 use k8s_openapi::{api::core::v1, apimachinery::pkg::util::intstr::IntOrString};
 
+/// Values of `appProtocol` that mean HTTP/2. Kubernetes defines the first one; the others are in common use.
+const HTTP2_APP_PROTOCOLS: [&str; 4] = ["kubernetes.io/h2c", "h2c", "http2", "grpc"];
+
 /// A Service, as far as its ports and its kind go.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceFact {
@@ -34,6 +37,8 @@ pub struct PortFact {
     pub transport: Option<Transport>,
     /// The port of the pods behind it, where it is a number. By a name it is one that a container declares.
     pub target: Option<u16>,
+    /// Whether its `appProtocol` declares HTTP/2.
+    pub http2: bool,
 }
 
 impl ServiceFact {
@@ -70,7 +75,9 @@ impl PortFact {
             None => Some(number),
         };
         let transport = Transport::of(port.protocol.as_deref());
-        Some(Self { number, name: port.name.unwrap_or_default(), transport, target })
+        let app_protocol = port.app_protocol.unwrap_or_default();
+        let http2 = HTTP2_APP_PROTOCOLS.iter().any(|name| name.eq_ignore_ascii_case(&app_protocol));
+        Some(Self { number, name: port.name.unwrap_or_default(), transport, target, http2 })
     }
 }
 

@@ -8,6 +8,7 @@ mod files;
 pub(crate) mod former;
 pub(crate) mod gone;
 mod kv;
+mod protocol;
 pub(crate) mod routes;
 
 use std::collections::BTreeSet;
@@ -132,8 +133,9 @@ impl<'a> Resolver<'a> {
             (listener.names, listener.port) = (names, Some(port));
         }
         let own = spec.at(0);
-        for (site, spec) in listener.sites.iter_mut().zip(&spec.sites) {
-            site.backends = self.backends(&spec.backends, &own);
+        for (site, site_spec) in listener.sites.iter_mut().zip(&spec.sites) {
+            site.backends = self.backends(&site_spec.backends, &own);
+            self.apply_app_protocol(&spec.name, site, &site_spec.backends);
         }
         self.add_routes(spec, &mut listener);
         for site in &mut listener.sites {

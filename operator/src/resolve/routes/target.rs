@@ -14,6 +14,7 @@ use crate::{
 
 /// A listener that gets sites.
 pub(super) struct Target<'a> {
+    listener: &'a str,
     /// How other Services are spoken to.
     first: Option<&'a SiteSpec>,
     /// The Service that the listener captures, and its port.
@@ -32,7 +33,14 @@ impl<'a> Target<'a> {
         captured: Option<(Key, u16)>,
         own_sites: Vec<Site>,
     ) -> Self {
-        Self { first: spec.sites.first(), captured, own_sites, sites: Vec::new(), fails_over: false }
+        Self {
+            listener: &spec.name,
+            first: spec.sites.first(),
+            captured,
+            own_sites,
+            sites: Vec::new(),
+            fails_over: false,
+        }
     }
 
     fn has(&self, site: &str) -> bool {
@@ -56,21 +64,28 @@ impl<'a> Target<'a> {
         let own = self.own_sites.first().filter(|_| is_own)?.clone();
         let name = own.name.clone();
         if !self.has(&name) {
-            self.sites.push(speaking(kind, own));
+            self.add(own, kind);
         }
         Some(name)
     }
 
-    /// Another Service is spoken to as the first site is.
-    fn add(&mut self, name: &str, reference: ServiceReference, source: BackendSource, kind: RouteKind) {
-        let backend = BackendReference { service: Some(reference), addresses: None, dns: None, weight: 1 };
+    /// Returns the site of another Service, which has the TLS and other settings of the first site.
+    fn site_like_first(&self, name: &str, backend: BackendReference, source: BackendSource) -> Site {
         let mut spec = SiteSpec::new(name, vec![backend]);
         if let Some(first) = self.first {
             (spec.tls, spec.settings) = (first.tls.clone(), first.settings.clone());
         }
         // The reference has its namespace, and files of Secrets are only called by the Secrets.
-        let site = Converter::new("", "").site(&spec);
-        self.sites.push(speaking(kind, Site { backends: vec![source.into()], ..site }));
+        Site { backends: vec![source.into()], ..Converter::new("", "").site(&spec) }
+    }
+
+    /// Adds a site. That of a GRPCRoute uses HTTP/2, whatever `appProtocol` says, unless the policy sets Auto.
+    fn add(&mut self, mut site: Site, kind: RouteKind) {
+        let explicit = self.first.and_then(|first| first.settings.protocol);
+        if kind == RouteKind::Grpc && explicit != Some(Protocol::Auto) {
+            site.settings.protocol = Some(Protocol::Http2);
+        }
+        self.sites.push(site);
     }
 
     /// Adds a site whose requests get 500.
@@ -124,18 +139,14 @@ impl Resolver<'_> {
         };
         match self.find(&reference, service, Transport::Tcp) {
             Ok(source) => {
-                target.add(&site, reference, source, kind);
+                let backend =
+                    BackendReference { service: Some(reference), addresses: None, dns: None, weight: 1 };
+                let mut new_site = target.site_like_first(&site, backend.clone(), source);
+                self.apply_app_protocol(target.listener, &mut new_site, &[backend]);
+                target.add(new_site, kind);
                 Ok(site)
             }
             Err(problem) => Err((site, problem)),
         }
     }
-}
-
-/// Calls of gRPC need HTTP/2.
-fn speaking(kind: RouteKind, mut site: Site) -> Site {
-    if kind == RouteKind::Grpc && site.settings.protocol.unwrap_or_default() == Protocol::Http1 {
-        site.settings.protocol = Some(Protocol::Http2);
-    }
-    site
 }
