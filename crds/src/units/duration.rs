@@ -8,6 +8,8 @@ use crate::schema;
 const PATTERN: &str = "^([0-9]{1,5}(h|m|s|ms)){1,4}$";
 const MAX_PARTS: usize = 4;
 const MAX_DIGITS: usize = 5;
+/// Longer durations, of more than eleven years, are printed as this one: six digits of hours could not be parsed again.
+const MAX_PRINTED_MILLIS: u128 = 100_000 * 3_600_000 - 1;
 
 /// A span of time, written as up to four groups of number and unit (`h`, `m`, `s`, `ms`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,7 +72,7 @@ impl FromStr for Duration {
 
 impl fmt::Display for Duration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut rest = self.0.as_millis();
+        let mut rest = self.0.as_millis().min(MAX_PRINTED_MILLIS);
         if rest == 0 {
             return f.write_str("0s");
         }
@@ -102,6 +104,13 @@ mod tests {
         for text in ["", "5", "s", "1.5s", "-1s", "100000s", "1s1s1s1s1s", "5 s", "1d"] {
             assert!(text.parse::<Duration>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn overlong_duration_is_printed_in_parsable_form() {
+        let printed = "99999h1h".parse::<Duration>().unwrap().to_string();
+        assert_eq!(printed, "99999h59m59s999ms");
+        assert!(printed.parse::<Duration>().is_ok());
     }
 
     proptest! {
