@@ -3,6 +3,7 @@
 mod check;
 mod grant;
 mod object;
+mod retry;
 mod rule;
 
 use std::fmt;

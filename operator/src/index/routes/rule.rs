@@ -8,10 +8,13 @@ use crds::config::{
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use super::check::{check_filter, check_match};
+use super::{
+    check::{check_filter, check_match},
+    retry,
+};
 
 /// Fields that only change how a good response comes about.
-const IGNORED: [&str; 2] = ["retry", "sessionPersistence"];
+const IGNORED: [&str; 1] = ["sessionPersistence"];
 
 /// One rule of a route.
 #[derive(Debug, Clone, PartialEq)]
@@ -25,6 +28,8 @@ pub struct Rule {
     pub unsupported: Option<String>,
     /// Fields that have no effect.
     pub ignored: Vec<&'static str>,
+    /// Values that were changed or ignored, although the rule is served.
+    pub warnings: Vec<String>,
 }
 
 /// One backend of a rule, which should be a Service.
@@ -62,6 +67,8 @@ impl Rule {
         let matches = matches.collect::<Result<Vec<RouteMatch>, String>>()?;
         matches.iter().try_for_each(check_match)?;
         let name = rule.get("name").and_then(Value::as_str).unwrap_or_default();
+        let (retry, warnings) =
+            rule.get("retry").map(|value| retry::parse(value, &matches)).unwrap_or_default();
         let mut route = HttpRoute {
             name: name.to_owned(),
             matches,
@@ -70,7 +77,7 @@ impl Rule {
             on_site_down: None,
             split_by: None,
             timeouts: RouteTimeouts::default(),
-            retry: None,
+            retry,
         };
         let mut backends: Result<Vec<BackendRef>, String> = list(rule, "backendRefs").map(read).collect();
         let mut filters: Vec<Value> = list(rule, "filters").cloned().collect();
@@ -89,6 +96,7 @@ impl Rule {
             backends: backends.unwrap_or_default(),
             mirrors: mirrors.unwrap_or_default(),
             ignored: IGNORED.into_iter().filter(|field| rule.get(field).is_some()).collect(),
+            warnings,
         })
     }
 

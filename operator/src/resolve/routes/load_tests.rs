@@ -104,16 +104,23 @@ fn filter() -> impl Strategy<Value = Value> {
     ]
 }
 
+fn retry() -> impl Strategy<Value = Value> {
+    let backoff = prop_oneof![Just("100ms".to_owned()), Just("99999h1h".to_owned()), text()];
+    (-2..20, vec(-1..700, 0..4), backoff).prop_map(
+        |(attempts, codes, backoff)| json!({"attempts": attempts, "codes": codes, "backoff": backoff}),
+    )
+}
+
 fn rule(one: impl Strategy<Value = Value>) -> impl Strategy<Value = Value> {
     let names = select(&["", "api", "api", "web"][..]);
     let backend = (prop_oneof![Just("web".to_owned()), Just("next".to_owned()), text()], 0u32..3)
         .prop_map(|(name, weight)| json!({"name": name, "port": 80, "weight": weight}));
     let limit = select(vec![json!({}), json!({"request": "0s"}), json!({"backendRequest": "1h30m"})]);
-    (names, vec(one, 0..3), vec(filter(), 0..3), vec(backend, 0..3), limit).prop_map(
-        |(name, matches, filters, backends, limit)| {
+    (names, vec(one, 0..3), vec(filter(), 0..3), vec(backend, 0..3), limit, option::of(retry())).prop_map(
+        |(name, matches, filters, backends, limit, retry)| {
             json!({
                 "name": name, "matches": matches, "filters": filters, "backendRefs": backends,
-                "timeouts": limit,
+                "timeouts": limit, "retry": retry,
             })
         },
     )

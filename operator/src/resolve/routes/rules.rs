@@ -38,6 +38,7 @@ impl Resolver<'_> {
             report
                 .notes
                 .extend(rule.ignored.iter().map(|field| format!("{field} of rule {number} has no effect")));
+            report.notes.extend(rule.warnings.iter().map(|warning| format!("in rule {number}, {warning}")));
             let no_site = format!("({name})");
             let backend_refs = match &rule.unsupported {
                 Some(reason) => {

@@ -374,3 +374,15 @@ fn a_listener_whose_rules_all_redirect_has_sites_as_sidecars_want_it() {
     assert!(config.http[0].routes[0].filters[0].request_redirect.is_some() && routes[0].1.serves);
     assert_eq!(config.http[0].sites[0].name, "main");
 }
+
+#[test]
+fn http_route_retry_reaches_listener_with_warnings_in_report() {
+    let index = index();
+    let retry = "retry: {attempts: 20, codes: [500], backoff: 1s}";
+    let rule = format!("{{matches: [{{method: PUT}}], {retry}, backendRefs: [{{name: web, port: 80}}]}}");
+    testing::route(&index, "shop", "a", &format!("{{{WEB}, rules: [{rule}]}}"));
+    let Resolution { config, routes, .. } = resolved(&index);
+    let expected = json!({"attempts": 10, "codes": [500], "methods": ["PUT"], "backoff": "1s"});
+    assert_eq!(serde_json::to_value(&config.http[0].routes[0].retry).unwrap(), expected);
+    assert_eq!(routes[0].1.notes, ["in rule 1, retry.attempts: 20 is lowered to the max of 10"]);
+}
