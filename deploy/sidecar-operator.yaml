@@ -1821,6 +1821,85 @@ spec:
                       - message: 'an IP address is called without looking up a name,
                           and cannot be captured: write a name'
                         rule: self.all(name, name.matches('[a-z-]'))
+                    http2:
+                      description: |-
+                        Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends. Changes
+                        apply to new connections.
+                      properties:
+                        backendMaxConcurrentStreams:
+                          description: |-
+                            Max number of concurrent streams on one backend connection before another connection is opened, or fewer if
+                            the backend announces a lower limit. The default is 100.
+                          maximum: 65536
+                          minimum: 1
+                          nullable: true
+                          type: integer
+                        connectionWindow:
+                          anyOf:
+                          - {}
+                          - {}
+                          description: Receive window of a client or backend connection,
+                            from 64Ki to 1Gi. The default is 8Mi.
+                          maxLength: 24
+                          maximum: 999999999
+                          minimum: 0
+                          nullable: true
+                          pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          x-kubernetes-int-or-string: true
+                        maxConcurrentStreams:
+                          description: Max number of concurrent streams on one client
+                            connection. The default is 4096.
+                          maximum: 65536
+                          minimum: 1
+                          nullable: true
+                          type: integer
+                        pingInterval:
+                          description: |-
+                            Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this long; at
+                            least 1s. gRPC servers reject intervals below 5m unless they are configured to allow them. By default no
+                            keepalive PING is sent.
+                          maxLength: 32
+                          nullable: true
+                          pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          type: string
+                        pingTimeout:
+                          description: Closes the connection if a keepalive PING is
+                            not answered within this time. The default is 20s.
+                          maxLength: 32
+                          nullable: true
+                          pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          type: string
+                        streamWindow:
+                          anyOf:
+                          - {}
+                          - {}
+                          description: |-
+                            Receive window of a stream, on client and backend connections, from 64Ki to 1Gi. The sidecar lowers it to 64Ki
+                            while slow readers make data pile up. The default is 4Mi.
+                          maxLength: 24
+                          maximum: 999999999
+                          minimum: 0
+                          nullable: true
+                          pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          x-kubernetes-int-or-string: true
+                      type: object
+                      x-kubernetes-validations:
+                      - message: streamWindow must be from 64Ki to 1Gi
+                        rule: '!has(self.streamWindow) || [self.streamWindow].all(window,
+                          quantity(string(window)).compareTo(quantity(''64Ki'')) >=
+                          0 && quantity(string(window)).compareTo(quantity(''1Gi''))
+                          <= 0)'
+                      - message: connectionWindow must be from 64Ki to 1Gi
+                        rule: '!has(self.connectionWindow) || [self.connectionWindow].all(window,
+                          quantity(string(window)).compareTo(quantity(''64Ki'')) >=
+                          0 && quantity(string(window)).compareTo(quantity(''1Gi''))
+                          <= 0)'
+                      - message: pingInterval must be at least 1s
+                        rule: '!has(self.pingInterval) || duration(self.pingInterval)
+                          >= duration(''1s'')'
+                      - message: pingTimeout must be greater than zero
+                        rule: '!has(self.pingTimeout) || duration(self.pingTimeout)
+                          > duration(''0s'')'
                     maxBodySize:
                       anyOf:
                       - {}
@@ -1983,8 +2062,78 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     retries:
-                      description: When a request is retried.
+                      description: |-
+                        Which requests are retried, how often and how soon. When any field other than `slow` is set, a retry may go to
+                        the same backend if there is no other. The retry budget still applies.
                       properties:
+                        attempts:
+                          description: |-
+                            Max number of retries after the first try. 0 disables retries of requests that a backend may have processed.
+                            The default is 2.
+                          maximum: 10
+                          minimum: 0
+                          nullable: true
+                          type: integer
+                        backoff:
+                          description: |-
+                            Minimum delay before a retry. It doubles for each further retry, up to ten times this value, and has jitter.
+                            By default there is no delay.
+                          maxLength: 32
+                          nullable: true
+                          pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          type: string
+                        codes:
+                          description: HTTP statuses, from 400 to 599, that cause
+                            a retry. The default is 502, 503 and 504.
+                          items:
+                            maximum: 599
+                            minimum: 400
+                            type: integer
+                          maxItems: 200
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        grpcCodes:
+                          description: |-
+                            gRPC statuses, such as UNAVAILABLE, that cause a retry of a gRPC call, whatever `methods` says, if the backend
+                            sent the status before any response headers. By default there are none.
+                          items:
+                            description: A gRPC status other than OK.
+                            enum:
+                            - CANCELLED
+                            - UNKNOWN
+                            - INVALID_ARGUMENT
+                            - DEADLINE_EXCEEDED
+                            - NOT_FOUND
+                            - ALREADY_EXISTS
+                            - PERMISSION_DENIED
+                            - RESOURCE_EXHAUSTED
+                            - FAILED_PRECONDITION
+                            - ABORTED
+                            - OUT_OF_RANGE
+                            - UNIMPLEMENTED
+                            - INTERNAL
+                            - UNAVAILABLE
+                            - DATA_LOSS
+                            - UNAUTHENTICATED
+                            type: string
+                          maxItems: 16
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        methods:
+                          description: |-
+                            Methods, in upper case, of requests that may be retried after a backend may have processed them. A body is
+                            replayed if it has at most 64 KiB. The default is GET, HEAD and OPTIONS without a body.
+                          items:
+                            maxLength: 32
+                            minLength: 1
+                            pattern: ^[A-Z][A-Z0-9_-]*$
+                            type: string
+                          maxItems: 16
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
                         slow:
                           description: |-
                             Retries a GET or HEAD at another backend whenever its response has not begun within `timeouts.firstByte`: for
@@ -2032,9 +2181,9 @@ spec:
                                   nullable: true
                                   type: string
                                 port:
-                                  description: Port of the Service, by number. It
-                                    is spoken to as the listener's first site is,
-                                    and checked as all are.
+                                  description: |-
+                                    Port of the Service, by number. It gets the settings of the listener's first site, and the listener's health
+                                    checks. If that site sets no `protocol`, the port's own `appProtocol` applies.
                                   maximum: 65535
                                   minimum: 1
                                   nullable: true
@@ -2576,6 +2725,81 @@ spec:
                             - null
                             nullable: true
                             type: string
+                          retry:
+                            description: |-
+                              Retries of the route's requests. Unset fields come from the listener's `retries`. When any field is set, a retry
+                              may go to the same backend if there is no other. The retry budget still applies.
+                            nullable: true
+                            properties:
+                              attempts:
+                                description: |-
+                                  Max number of retries after the first try. 0 disables retries of requests that a backend may have processed.
+                                  The default is 2.
+                                maximum: 10
+                                minimum: 0
+                                nullable: true
+                                type: integer
+                              backoff:
+                                description: |-
+                                  Minimum delay before a retry. It doubles for each further retry, up to ten times this value, and has jitter.
+                                  By default there is no delay.
+                                maxLength: 32
+                                nullable: true
+                                pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                type: string
+                              codes:
+                                description: HTTP statuses, from 400 to 599, that
+                                  cause a retry. The default is 502, 503 and 504.
+                                items:
+                                  maximum: 599
+                                  minimum: 400
+                                  type: integer
+                                maxItems: 200
+                                nullable: true
+                                type: array
+                                x-kubernetes-list-type: atomic
+                              grpcCodes:
+                                description: |-
+                                  gRPC statuses, such as UNAVAILABLE, that cause a retry of a gRPC call, whatever `methods` says, if the backend
+                                  sent the status before any response headers. By default there are none.
+                                items:
+                                  description: A gRPC status other than OK.
+                                  enum:
+                                  - CANCELLED
+                                  - UNKNOWN
+                                  - INVALID_ARGUMENT
+                                  - DEADLINE_EXCEEDED
+                                  - NOT_FOUND
+                                  - ALREADY_EXISTS
+                                  - PERMISSION_DENIED
+                                  - RESOURCE_EXHAUSTED
+                                  - FAILED_PRECONDITION
+                                  - ABORTED
+                                  - OUT_OF_RANGE
+                                  - UNIMPLEMENTED
+                                  - INTERNAL
+                                  - UNAVAILABLE
+                                  - DATA_LOSS
+                                  - UNAUTHENTICATED
+                                  type: string
+                                maxItems: 16
+                                nullable: true
+                                type: array
+                                x-kubernetes-list-type: atomic
+                              methods:
+                                description: |-
+                                  Methods, in upper case, of requests that may be retried after a backend may have processed them. A body is
+                                  replayed if it has at most 64 KiB. The default is GET, HEAD and OPTIONS without a body.
+                                items:
+                                  maxLength: 32
+                                  minLength: 1
+                                  pattern: ^[A-Z][A-Z0-9_-]*$
+                                  type: string
+                                maxItems: 16
+                                nullable: true
+                                type: array
+                                x-kubernetes-list-type: atomic
+                            type: object
                           splitBy:
                             description: |-
                               Keeps a user at one site of the split: requests of the same authenticated user, or with the same value of a header or
@@ -2953,13 +3177,18 @@ spec:
                             type: boolean
                           protocol:
                             description: |-
-                              Protocol to the backends. Http1: HTTP/1.1. Http2: HTTP/2, as gRPC needs it; in plain text without negotiation,
-                              and over TLS a backend that does not agree (ALPN h2) fails. Auto: over TLS what the backend prefers, in plain
-                              text HTTP/1.1. A listener accepts both from its clients in any case. Default: Http1.
+                              Protocol to the backends. Http1: HTTP/1.1. Http2: HTTP/2; in plain text with prior knowledge, and over TLS a
+                              backend that does not negotiate it (ALPN h2) fails. Auto: over TLS what the backend prefers, in plain text
+                              HTTP/1.1. The default is Http1, unless all backends are Service ports whose `appProtocol` is
+                              `kubernetes.io/h2c`, `h2c`, `http2` or `grpc`: then it is Http2 in plain text and Auto over TLS. Unless the
+                              protocol is Http2, a gRPC call still goes over HTTP/2, and falls back to HTTP/1.1 if the backend does not speak
+                              it. WebSocket upgrades always use HTTP/1.1. A listener accepts both protocols from its clients in any case.
                             enum:
                             - Http1
                             - Http2
                             - Auto
+                            - null
+                            nullable: true
                             type: string
                           tls:
                             description: Requests and checks go to the backends over
@@ -8390,6 +8619,85 @@ spec:
                       - message: 'an IP address is called without looking up a name,
                           and cannot be captured: write a name'
                         rule: self.all(name, name.matches('[a-z-]'))
+                    http2:
+                      description: |-
+                        Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends. Changes
+                        apply to new connections.
+                      properties:
+                        backendMaxConcurrentStreams:
+                          description: |-
+                            Max number of concurrent streams on one backend connection before another connection is opened, or fewer if
+                            the backend announces a lower limit. The default is 100.
+                          maximum: 65536
+                          minimum: 1
+                          nullable: true
+                          type: integer
+                        connectionWindow:
+                          anyOf:
+                          - {}
+                          - {}
+                          description: Receive window of a client or backend connection,
+                            from 64Ki to 1Gi. The default is 8Mi.
+                          maxLength: 24
+                          maximum: 999999999
+                          minimum: 0
+                          nullable: true
+                          pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          x-kubernetes-int-or-string: true
+                        maxConcurrentStreams:
+                          description: Max number of concurrent streams on one client
+                            connection. The default is 4096.
+                          maximum: 65536
+                          minimum: 1
+                          nullable: true
+                          type: integer
+                        pingInterval:
+                          description: |-
+                            Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this long; at
+                            least 1s. gRPC servers reject intervals below 5m unless they are configured to allow them. By default no
+                            keepalive PING is sent.
+                          maxLength: 32
+                          nullable: true
+                          pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          type: string
+                        pingTimeout:
+                          description: Closes the connection if a keepalive PING is
+                            not answered within this time. The default is 20s.
+                          maxLength: 32
+                          nullable: true
+                          pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          type: string
+                        streamWindow:
+                          anyOf:
+                          - {}
+                          - {}
+                          description: |-
+                            Receive window of a stream, on client and backend connections, from 64Ki to 1Gi. The sidecar lowers it to 64Ki
+                            while slow readers make data pile up. The default is 4Mi.
+                          maxLength: 24
+                          maximum: 999999999
+                          minimum: 0
+                          nullable: true
+                          pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                          x-kubernetes-int-or-string: true
+                      type: object
+                      x-kubernetes-validations:
+                      - message: streamWindow must be from 64Ki to 1Gi
+                        rule: '!has(self.streamWindow) || [self.streamWindow].all(window,
+                          quantity(string(window)).compareTo(quantity(''64Ki'')) >=
+                          0 && quantity(string(window)).compareTo(quantity(''1Gi''))
+                          <= 0)'
+                      - message: connectionWindow must be from 64Ki to 1Gi
+                        rule: '!has(self.connectionWindow) || [self.connectionWindow].all(window,
+                          quantity(string(window)).compareTo(quantity(''64Ki'')) >=
+                          0 && quantity(string(window)).compareTo(quantity(''1Gi''))
+                          <= 0)'
+                      - message: pingInterval must be at least 1s
+                        rule: '!has(self.pingInterval) || duration(self.pingInterval)
+                          >= duration(''1s'')'
+                      - message: pingTimeout must be greater than zero
+                        rule: '!has(self.pingTimeout) || duration(self.pingTimeout)
+                          > duration(''0s'')'
                     maxBodySize:
                       anyOf:
                       - {}
@@ -8552,8 +8860,78 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     retries:
-                      description: When a request is retried.
+                      description: |-
+                        Which requests are retried, how often and how soon. When any field other than `slow` is set, a retry may go to
+                        the same backend if there is no other. The retry budget still applies.
                       properties:
+                        attempts:
+                          description: |-
+                            Max number of retries after the first try. 0 disables retries of requests that a backend may have processed.
+                            The default is 2.
+                          maximum: 10
+                          minimum: 0
+                          nullable: true
+                          type: integer
+                        backoff:
+                          description: |-
+                            Minimum delay before a retry. It doubles for each further retry, up to ten times this value, and has jitter.
+                            By default there is no delay.
+                          maxLength: 32
+                          nullable: true
+                          pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          type: string
+                        codes:
+                          description: HTTP statuses, from 400 to 599, that cause
+                            a retry. The default is 502, 503 and 504.
+                          items:
+                            maximum: 599
+                            minimum: 400
+                            type: integer
+                          maxItems: 200
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        grpcCodes:
+                          description: |-
+                            gRPC statuses, such as UNAVAILABLE, that cause a retry of a gRPC call, whatever `methods` says, if the backend
+                            sent the status before any response headers. By default there are none.
+                          items:
+                            description: A gRPC status other than OK.
+                            enum:
+                            - CANCELLED
+                            - UNKNOWN
+                            - INVALID_ARGUMENT
+                            - DEADLINE_EXCEEDED
+                            - NOT_FOUND
+                            - ALREADY_EXISTS
+                            - PERMISSION_DENIED
+                            - RESOURCE_EXHAUSTED
+                            - FAILED_PRECONDITION
+                            - ABORTED
+                            - OUT_OF_RANGE
+                            - UNIMPLEMENTED
+                            - INTERNAL
+                            - UNAVAILABLE
+                            - DATA_LOSS
+                            - UNAUTHENTICATED
+                            type: string
+                          maxItems: 16
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        methods:
+                          description: |-
+                            Methods, in upper case, of requests that may be retried after a backend may have processed them. A body is
+                            replayed if it has at most 64 KiB. The default is GET, HEAD and OPTIONS without a body.
+                          items:
+                            maxLength: 32
+                            minLength: 1
+                            pattern: ^[A-Z][A-Z0-9_-]*$
+                            type: string
+                          maxItems: 16
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
                         slow:
                           description: |-
                             Retries a GET or HEAD at another backend whenever its response has not begun within `timeouts.firstByte`: for
@@ -8601,9 +8979,9 @@ spec:
                                   nullable: true
                                   type: string
                                 port:
-                                  description: Port of the Service, by number. It
-                                    is spoken to as the listener's first site is,
-                                    and checked as all are.
+                                  description: |-
+                                    Port of the Service, by number. It gets the settings of the listener's first site, and the listener's health
+                                    checks. If that site sets no `protocol`, the port's own `appProtocol` applies.
                                   maximum: 65535
                                   minimum: 1
                                   nullable: true
@@ -9147,6 +9525,81 @@ spec:
                             - null
                             nullable: true
                             type: string
+                          retry:
+                            description: |-
+                              Retries of the route's requests. Unset fields come from the listener's `retries`. When any field is set, a retry
+                              may go to the same backend if there is no other. The retry budget still applies.
+                            nullable: true
+                            properties:
+                              attempts:
+                                description: |-
+                                  Max number of retries after the first try. 0 disables retries of requests that a backend may have processed.
+                                  The default is 2.
+                                maximum: 10
+                                minimum: 0
+                                nullable: true
+                                type: integer
+                              backoff:
+                                description: |-
+                                  Minimum delay before a retry. It doubles for each further retry, up to ten times this value, and has jitter.
+                                  By default there is no delay.
+                                maxLength: 32
+                                nullable: true
+                                pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                type: string
+                              codes:
+                                description: HTTP statuses, from 400 to 599, that
+                                  cause a retry. The default is 502, 503 and 504.
+                                items:
+                                  maximum: 599
+                                  minimum: 400
+                                  type: integer
+                                maxItems: 200
+                                nullable: true
+                                type: array
+                                x-kubernetes-list-type: atomic
+                              grpcCodes:
+                                description: |-
+                                  gRPC statuses, such as UNAVAILABLE, that cause a retry of a gRPC call, whatever `methods` says, if the backend
+                                  sent the status before any response headers. By default there are none.
+                                items:
+                                  description: A gRPC status other than OK.
+                                  enum:
+                                  - CANCELLED
+                                  - UNKNOWN
+                                  - INVALID_ARGUMENT
+                                  - DEADLINE_EXCEEDED
+                                  - NOT_FOUND
+                                  - ALREADY_EXISTS
+                                  - PERMISSION_DENIED
+                                  - RESOURCE_EXHAUSTED
+                                  - FAILED_PRECONDITION
+                                  - ABORTED
+                                  - OUT_OF_RANGE
+                                  - UNIMPLEMENTED
+                                  - INTERNAL
+                                  - UNAVAILABLE
+                                  - DATA_LOSS
+                                  - UNAUTHENTICATED
+                                  type: string
+                                maxItems: 16
+                                nullable: true
+                                type: array
+                                x-kubernetes-list-type: atomic
+                              methods:
+                                description: |-
+                                  Methods, in upper case, of requests that may be retried after a backend may have processed them. A body is
+                                  replayed if it has at most 64 KiB. The default is GET, HEAD and OPTIONS without a body.
+                                items:
+                                  maxLength: 32
+                                  minLength: 1
+                                  pattern: ^[A-Z][A-Z0-9_-]*$
+                                  type: string
+                                maxItems: 16
+                                nullable: true
+                                type: array
+                                x-kubernetes-list-type: atomic
+                            type: object
                           splitBy:
                             description: |-
                               Keeps a user at one site of the split: requests of the same authenticated user, or with the same value of a header or
@@ -9526,13 +9979,18 @@ spec:
                             type: boolean
                           protocol:
                             description: |-
-                              Protocol to the backends. Http1: HTTP/1.1. Http2: HTTP/2, as gRPC needs it; in plain text without negotiation,
-                              and over TLS a backend that does not agree (ALPN h2) fails. Auto: over TLS what the backend prefers, in plain
-                              text HTTP/1.1. A listener accepts both from its clients in any case. Default: Http1.
+                              Protocol to the backends. Http1: HTTP/1.1. Http2: HTTP/2; in plain text with prior knowledge, and over TLS a
+                              backend that does not negotiate it (ALPN h2) fails. Auto: over TLS what the backend prefers, in plain text
+                              HTTP/1.1. The default is Http1, unless all backends are Service ports whose `appProtocol` is
+                              `kubernetes.io/h2c`, `h2c`, `http2` or `grpc`: then it is Http2 in plain text and Auto over TLS. Unless the
+                              protocol is Http2, a gRPC call still goes over HTTP/2, and falls back to HTTP/1.1 if the backend does not speak
+                              it. WebSocket upgrades always use HTTP/1.1. A listener accepts both protocols from its clients in any case.
                             enum:
                             - Http1
                             - Http2
                             - Auto
+                            - null
+                            nullable: true
                             type: string
                           tls:
                             description: Requests and checks go to the backends over
