@@ -1,0 +1,116 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sidecar.io/transparency/scenario"
+	"sidecar.io/transparency/testbed"
+)
+
+const maxDifferences = 4
+
+// comparison holds both runs of a scenario and the state of the processes after them.
+type comparison struct {
+	scenario scenario.Scenario
+	direct   scenario.Result
+	proxied  scenario.Result
+	sidecars testbed.Inspection
+	peers    testbed.Inspection
+	elapsed  time.Duration
+}
+
+// problems returns the reasons why the scenario fails, if any.
+func (c comparison) problems() []string {
+	problems := slices.Concat(c.sidecars.Problems, c.peers.Problems)
+	if c.direct.Failure != "" {
+		problems = append(problems, "error in the suite, the direct run failed: "+c.direct.Failure)
+	}
+	if c.proxied.Failure != "" {
+		problems = append(problems, "the proxied run failed: "+c.proxied.Failure)
+	}
+	differences := c.direct.Differences(c.proxied)
+	for _, key := range differences[:min(len(differences), maxDifferences)] {
+		problems = append(problems, fmt.Sprintf("%s differs\n  direct:  %s\n  proxied: %s",
+			key, c.direct.Describe(key), c.proxied.Describe(key)))
+	}
+	if len(differences) > maxDifferences {
+		problems = append(problems, fmt.Sprintf("%d more observations differ", len(differences)-maxDifferences))
+	}
+	return problems
+}
+
+// report prints results as they arrive, and a summary in the format of `cargo test`, which .ci/test counts.
+type report struct {
+	options
+	started time.Time
+
+	mutex  sync.Mutex
+	passed int
+	failed []string
+	notes  []string
+}
+
+func newReport(o options) *report { return &report{options: o, started: time.Now()} }
+
+func (r *report) add(c comparison) {
+	problems := c.problems()
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	name := c.scenario.Name
+	if len(problems) == 0 {
+		r.passed++
+		fmt.Printf("test %s ... ok (%.2fs)\n", name, c.elapsed.Seconds())
+		return
+	}
+	r.failed = append(r.failed, name)
+	fmt.Printf("test %s ... FAILED (%.2fs)\n", name, c.elapsed.Seconds())
+	fmt.Printf("  seed: %d\n  scenario: %s\n", r.seed, c.scenario)
+	for line := range strings.Lines(strings.Join(problems, "\n") + "\n" + c.sidecars.Logs + c.peers.Logs) {
+		fmt.Print("  ", line)
+	}
+	fmt.Printf("  replay: %s\n\n", r.replayCommand(name))
+}
+
+func (r *report) failures() int {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return len(r.failed)
+}
+
+func (r *report) replayCommand(name string) string {
+	target := "--sidecar " + r.sidecar
+	if r.direct {
+		target = "--direct"
+	}
+	return fmt.Sprintf("e2e/transparency/run %s --seed %d --only %s", target, r.seed, name)
+}
+
+func (r *report) addNotes(notes []string) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	r.notes = append(r.notes, notes...)
+}
+
+// summarize returns an error if a scenario failed or the suite was stopped early.
+func (r *report) summarize(stopped error) (err error) {
+	verdict := "FAILED"
+	switch {
+	case stopped != nil:
+		err = fmt.Errorf("the suite stopped early: %w", stopped)
+	case len(r.failed) > 0:
+		err = fmt.Errorf("failed with seed %d: %s", r.seed, strings.Join(r.failed, " "))
+	default:
+		verdict = "ok"
+	}
+	fmt.Println()
+	for _, note := range r.notes {
+		fmt.Println(note)
+	}
+	fmt.Printf("test result: %s. %d passed; %d failed; seed %d; finished in %.0fs\n",
+		verdict, r.passed, len(r.failed), r.seed, time.Since(r.started).Seconds())
+	return err
+}
