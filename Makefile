@@ -19,16 +19,16 @@ try: ## Build the sidecar, start it before three backends and kill one under loa
 demo: ## Bring up a cluster, install the operator and watch the injected sidecar balance
 	@e2e/demo
 
-PARTS := lint test-unit test-unsafe test-faults test-s3 test-protocols test-databases test-chart test-e2e
+PARTS := lint test-unit test-unsafe test-faults test-s3 test-protocols test-databases test-transparency test-chart test-e2e
 # With `+` between what runs side by side: see .ci/test.
-LANES := lint test-unit+test-unsafe,test-faults,test-s3,test-protocols,test-databases,test-chart test-e2e
+LANES := lint test-unit+test-unsafe,test-faults,test-s3,test-protocols,test-databases,test-transparency,test-chart test-e2e
 # Clippy as the compiler of our own crates: what these build is linted while it is compiled, and nothing is compiled twice for it.
 SELDOM := test-brokers test-long test-spark test-cert-manager test-conformance test-versions
 test $(PARTS) $(SELDOM): export RUSTC_WORKSPACE_WRAPPER := clippy-driver
 test $(PARTS) $(SELDOM): export CLIPPY_ARGS := -D__CLIPPY_HACKERY__warnings
 
 .PHONY: test
-test: ## Run everything: lint, unit, sanitizer, fault, client, database, chart, API-server and real-cluster tests
+test: ## Run everything: lint, unit, sanitizer, fault, client, database, transparency, chart, API-server and real-cluster tests
 	.ci/test $(LANES)
 
 .PHONY: test-long
@@ -68,6 +68,11 @@ test-databases: ## Run clients of PostgreSQL, Redis and DNS through the sidecar 
 	.ci/package postgresql-15:/usr/lib/postgresql/15/bin/initdb redis-server nats-server bind9-dnsutils:dig nftables:nft iproute2:ip util-linux:unshare
 	$(CARGO) build --workspace --bins
 	$(CARGO) test --workspace --test databases
+
+.PHONY: test-transparency
+test-transparency: ## Run gRPC and HTTP clients and servers directly and through the sidecar, and compare what they observe
+	$(CARGO) build --workspace --bins
+	e2e/transparency/run --seed 1 --scenarios 20 --max-failures 5 --sidecar "$${CARGO_TARGET_DIR:-target}/$$(rustc -vV | sed -n 's/^host: //p')/debug/sidecar"
 
 .PHONY: test-brokers
 test-brokers: ## Run clients of Kafka, MongoDB and RabbitMQ through the sidecar against real servers (not part of `test`: downloads 700 MB, once)
