@@ -116,12 +116,13 @@ test-versions: ## Run the operator together with that of an earlier commit, whic
 	TESTS=versions e2e/run
 
 .PHONY: lint
-lint: ## Check format, lints, imports, licences, shell scripts, that generated files are current, and the manual
+lint: ## Check format, lints, imports, licences, shell scripts, Go and Python, that generated files are current, and the manual
 	cargo fmt --all --check
 	$(CARGO) test --workspace --all-targets --no-run
 	.ci/borders
 	.ci/licences
 	.ci/shellcheck
+	.ci/lint-go-python
 	.ci/generated
 	.ci/manual
 
