@@ -11,7 +11,7 @@ use std::{env, process::Command, time::Instant};
 
 use http2::{Connection, Event, Field, Fields, Head, Reason, Settings, Target};
 
-const SETTINGS: Settings = Settings { max_streams: 100, extended_connect: false };
+const SETTINGS: Settings = Settings::with_max_streams(100);
 
 const BODY: [u8; 1024] = [b'x'; 1024];
 

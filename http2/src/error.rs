@@ -49,24 +49,60 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The connection is over: the peer has broken the rules, or overdone it. What says so to the peer is in the output.
+/// A limit that closes a connection whose peer has broken no rule of the protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Guard {
+    /// The peer floods the connection with frames that belong to no message.
+    ControlFrames,
+    /// The peer floods the connection with streams that are reset as soon as they open.
+    Resets,
+    /// A header block is many times larger than the advertised limit.
+    HeaderSize,
+    /// The peer does not read, and too much output is queued for it.
+    UnsentBytes,
+    /// The peer ignores a reduced window, and too much of its data is buffered.
+    BufferedBytes,
+    /// A client did not send its SETTINGS in time.
+    PrefaceTimeout,
+    /// The peer did not answer a keepalive ping in time.
+    PingTimeout,
+}
+
+/// A connection error. The GOAWAY frame that reports it to the peer is in the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}: {cause}")]
 pub struct Error {
     pub reason: Reason,
     pub cause: &'static str,
+    /// The limit that the peer exceeded, or `None` if it violated the protocol.
+    pub guard: Option<Guard>,
 }
 
 impl Error {
     pub(crate) fn new(reason: Reason, cause: &'static str) -> Self {
-        Self { reason, cause }
+        Self { reason, cause, guard: None }
     }
 
     pub(crate) fn protocol(cause: &'static str) -> Self {
         Self::new(Reason::PROTOCOL_ERROR, cause)
     }
+}
 
-    pub(crate) fn calm(cause: &'static str) -> Self {
-        Self::new(Reason::ENHANCE_YOUR_CALM, cause)
+impl From<Guard> for Error {
+    fn from(guard: Guard) -> Self {
+        let (reason, cause) = match guard {
+            Guard::ControlFrames => (Reason::ENHANCE_YOUR_CALM, "too many control frames"),
+            Guard::Resets => {
+                (Reason::ENHANCE_YOUR_CALM, "too many streams were reset as soon as they opened")
+            }
+            Guard::HeaderSize => (Reason::ENHANCE_YOUR_CALM, "a header block is far above the size limit"),
+            Guard::UnsentBytes => (Reason::ENHANCE_YOUR_CALM, "the peer does not read its input"),
+            Guard::BufferedBytes => {
+                (Reason::FLOW_CONTROL_ERROR, "the peer ignores the reduced stream window")
+            }
+            Guard::PrefaceTimeout => (Reason::SETTINGS_TIMEOUT, "the client did not send SETTINGS in time"),
+            Guard::PingTimeout => (Reason::NO_ERROR, "the peer did not answer a keepalive ping in time"),
+        };
+        Self { reason, cause, guard: Some(guard) }
     }
 }

@@ -12,7 +12,7 @@ pub enum Event<'a> {
     Data { stream: StreamId, data: &'a [u8], end: bool },
     /// The fields at the end of a body, which end it.
     Trailers { stream: StreamId },
-    /// Data that was not taken may be sent.
+    /// The stream, for which [`Connection::send_data`](crate::Connection::send_data) returned 0, may send again.
     Room { stream: StreamId },
     /// The stream is over in both directions. What came before counts.
     Reset { stream: StreamId, reason: Reason, cause: ResetCause },
@@ -29,4 +29,6 @@ pub enum ResetCause {
     Unprocessed,
     /// The peer has broken the rules there.
     Fault,
+    /// The response headers or the trailers exceed [`MAX_HEAD`](crate::MAX_HEAD).
+    HeaderSize,
 }

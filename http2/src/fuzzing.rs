@@ -9,7 +9,7 @@ use crate::{
     frame::{self, HEADER, Header, MAX_FRAME},
 };
 
-const SETTINGS: Settings = Settings { max_streams: 20, extended_connect: true };
+const SETTINGS: Settings = Settings { extended_connect: true, ..Settings::with_max_streams(20) };
 
 /// Bytes that one connection may hold for a peer that neither reads nor is read from.
 const MOST_HELD: usize = 5 << 20;
@@ -26,7 +26,7 @@ pub fn frames(bytes: &[u8]) {
     for _ in 0..if is_server { 0 } else { 5 } {
         connection.request(&target(), |_| {}, false).unwrap();
     }
-    let mut held = [0; 20];
+    let mut held = [0; 40];
     for mut piece in bytes.chunks(step) {
         if connection.begin(now).is_err() {
             break;
@@ -69,7 +69,7 @@ fn target() -> Target<'static> {
 }
 
 /// Responds to what comes, and takes every other piece of it.
-fn act(connection: &mut Connection, head: &Head, event: Event<'_>, held: &mut [usize; 20]) {
+fn act(connection: &mut Connection, head: &Head, event: Event<'_>, held: &mut [usize; 40]) {
     match event {
         Event::Head { stream, end } => {
             if head.status() == 0 {

@@ -12,13 +12,14 @@ use crate::{
 pub const MAX_HEAD: usize = 64 * 1024;
 
 /// Fields of a head. All cookies together are one.
-pub const MAX_FIELDS: usize = 128;
+pub const MAX_FIELDS: usize = 1024;
 
 /// What a field counts more than its bytes, in a head and in the table of HPACK.
 pub(crate) const OVERHEAD: usize = 32;
 
-/// A head this many times too large is an attack, and no mistake.
-const ATTACK: usize = 4;
+/// Decoded bytes that an oversized head may discard, in addition to twice the size of its block. Only a block that
+/// repeats large table entries (an HPACK bomb) exceeds this.
+const MAX_EXPANSION: usize = 3 * MAX_HEAD;
 
 /// A head has many times more than it may have.
 #[derive(Debug)]
@@ -43,9 +44,8 @@ pub struct Head {
     cookies: Vec<u8>,
     /// Fields so far, each cookie by itself.
     count: usize,
-    /// Those that had no room, and their size.
-    fields_left_out: usize,
-    left_out: usize,
+    /// Bytes of fields beyond the limits that may still be discarded.
+    discardable: usize,
     length: Option<u64>,
     is_too_large: bool,
     is_malformed: bool,
@@ -110,17 +110,19 @@ const KEPT: usize = 4 * 1024;
 impl Head {
     /// Gives room back that most heads do not need.
     pub fn trim(&mut self) {
-        self.clear();
+        self.clear(0);
         self.text.shrink_to(KEPT);
         self.cookies.shrink_to(0);
     }
 
-    pub(crate) fn clear(&mut self) {
+    /// Prepares for the fields of a header block of this size.
+    pub(crate) fn clear(&mut self, block_size: usize) {
         self.text.clear();
         self.fields.clear();
         self.cookies.clear();
         (self.seen, self.is_never_indexed, self.lines) = (0, false, 0);
-        (self.count, self.fields_left_out, self.left_out, self.length) = (0, 0, 0, None);
+        (self.count, self.length) = (0, None);
+        self.discardable = MAX_EXPANSION + 2 * block_size;
         (self.is_too_large, self.is_malformed, self.cookie) = (false, false, None);
     }
 
@@ -135,7 +137,11 @@ impl Head {
             return self.leave_out(start);
         }
         self.is_malformed |= is_malformed;
-        let (value, end) = (start + name_length + 2, self.text.len() - 2);
+        let value = start + name_length + 2;
+        if self.text[value] == b' ' || self.text[self.text.len() - 3] == b' ' {
+            self.escape_status_message(start, value);
+        }
+        let end = self.text.len() - 2;
         if self.text.get(start) == Some(&b':') {
             self.add_pseudo(name, start..start + name_length, value..end, never_indexed);
         } else if name.is_plain() {
@@ -144,6 +150,21 @@ impl Head {
             self.add_special(start, value..end, name, never_indexed);
         }
         Ok(())
+    }
+
+    /// Percent-encodes a space at either end of a gRPC status message, which the last line of the text may hold. gRPC
+    /// libraries send such spaces as they are and expect them to arrive, but field values are trimmed.
+    #[cold]
+    fn escape_status_message(&mut self, start: usize, value: usize) {
+        let end = self.text.len() - 2;
+        if &self.text[start..value] != b"grpc-message: " || value == end {
+            return;
+        }
+        for index in [end - 1, value] {
+            if self.text[index] == b' ' {
+                self.text.splice(index..=index, *b"%20");
+            }
+        }
     }
 
     /// Takes a field that says how to read the others, or should not be there.
@@ -189,12 +210,10 @@ impl Head {
     #[cold]
     fn leave_out(&mut self, start: usize) -> Result<(), TooLarge> {
         self.is_too_large = true;
-        self.left_out += self.text.len() - start + OVERHEAD;
+        let size = self.text.len() - start + OVERHEAD;
         self.text.truncate(start);
-        self.fields_left_out += 1;
-        let is_attack =
-            self.left_out > (ATTACK - 1) * MAX_HEAD || self.fields_left_out > (ATTACK - 1) * MAX_FIELDS;
-        if is_attack { Err(TooLarge) } else { Ok(()) }
+        self.discardable = self.discardable.checked_sub(size).ok_or(TooLarge)?;
+        Ok(())
     }
 
     fn push(&mut self, start: usize, value: Range<usize>, name: Name, never_indexed: bool) {

@@ -20,8 +20,8 @@ mod names;
 mod streams;
 mod syntax;
 
-pub use connection::{Connection, Fields, Settings, Target};
-pub use error::{Error, Reason};
+pub use connection::{Connection, Fields, Keepalive, Settings, Target};
+pub use error::{Error, Guard, Reason};
 pub use event::{Event, ResetCause};
 pub use frame::PREFACE;
 pub use head::{Field, Head, MAX_FIELDS, MAX_HEAD};

@@ -1,6 +1,8 @@
-//! The streams of one connection, in places that are used again. There are never many, so that a number is found by looking at all.
+//! The stream table of one connection, with reusable slots.
 
-use crate::{budget::Micros, error::Reason};
+use std::collections::VecDeque;
+
+use crate::budget::Micros;
 
 /// One stream of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -27,6 +29,8 @@ pub(crate) struct Streams {
     numbers: Vec<u32>,
     streams: Vec<Stream>,
     free: Vec<u32>,
+    /// The streams sorted by number, which is the order in which they were opened.
+    index: VecDeque<StreamId>,
     /// The slot that was found last.
     last: usize,
 }
@@ -35,15 +39,17 @@ pub(crate) struct Streams {
 pub(crate) struct Stream {
     /// What may be sent; below zero when the peer has made its windows smaller.
     pub(crate) send_window: i64,
-    pub(crate) receive_window: i64,
-    /// What the receive window is opened to.
-    pub(crate) window: u32,
-    /// Bytes that the other side of the caller has not taken.
-    pub(crate) untaken: u32,
-    /// Bytes that it has, and that the peer does not know of.
+    /// Bytes by which the receive window has grown beyond the connection's initial stream window.
+    pub(crate) growth: u32,
+    /// Bytes that were received and not yet returned to the peer by WINDOW_UPDATE.
+    pub(crate) unreturned: u32,
+    /// Bytes that the caller has received and not yet passed on.
+    pub(crate) buffered: u32,
+    /// Bytes that the caller has passed on and that the next WINDOW_UPDATE returns.
     pub(crate) credit: u32,
-    /// What small frames among the untaken bytes cost.
-    pub(crate) tiny: u32,
+    /// Bytes returned since the window last grew or the caller last fell behind.
+    pub(crate) drained: u32,
+    pub(crate) opened_at: Micros,
     /// Bytes that are to come by the head's length, where it has one.
     pub(crate) left: Option<u64>,
     /// The head of the final response was sent, or has come.
@@ -56,31 +62,32 @@ pub(crate) struct Stream {
     pub(crate) reset: bool,
     /// The peer has, and sends nothing more on it.
     pub(crate) reset_by_peer: bool,
-    pub(crate) waits: Option<Wait>,
-    /// The peer will not process it, which the caller does not know yet.
-    pub(crate) unprocessed: Option<Reason>,
+    pub(crate) send_state: SendState,
 }
 
-/// Data waits for room.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Wait {
-    /// There is to be as much.
-    pub(crate) least: u32,
-    /// Less will do after this time.
-    pub(crate) deadline: Micros,
-    /// The caller knows that there is room.
-    pub(crate) notified: bool,
+/// The place of a stream in the scheduling of DATA frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SendState {
+    /// The caller has no data waiting.
+    Idle,
+    /// The stream's own window is exhausted.
+    Blocked,
+    /// The stream is in the send queue, and wants to send this many bytes.
+    Queued(u32),
+    /// The caller was told that it may send, and this many bytes are reserved for it.
+    Granted(u32),
 }
 
 impl Stream {
-    pub(crate) fn new(send_window: i64, window: u32) -> Self {
+    pub(crate) fn new(send_window: i64, now: Micros) -> Self {
         Self {
             send_window,
-            receive_window: i64::from(window),
-            window,
-            untaken: 0,
+            growth: 0,
+            unreturned: 0,
+            buffered: 0,
             credit: 0,
-            tiny: 0,
+            drained: 0,
+            opened_at: now,
             left: None,
             responded: false,
             bodiless: false,
@@ -88,8 +95,7 @@ impl Stream {
             receive_ended: false,
             reset: false,
             reset_by_peer: false,
-            waits: None,
-            unprocessed: None,
+            send_state: SendState::Idle,
         }
     }
 
@@ -109,19 +115,30 @@ impl Streams {
         self.numbers[slot as usize] = number;
         self.streams[slot as usize] = stream;
         self.last = slot as usize;
-        StreamId { slot, number }
+        let id = StreamId { slot, number };
+        self.index.push_back(id);
+        id
     }
 
     pub(crate) fn remove(&mut self, id: StreamId) {
+        if self.index.front() == Some(&id) {
+            self.index.pop_front();
+        } else if let Some(position) = self.position(id.number) {
+            self.index.remove(position);
+        }
         self.numbers[id.slot()] = 0;
         self.free.push(id.slot);
     }
 
     pub(crate) fn find(&mut self, number: u32) -> Option<StreamId> {
         if self.numbers.get(self.last) != Some(&number) {
-            self.last = self.numbers.iter().position(|known| *known == number)?;
+            self.last = self.index[self.position(number)?].slot();
         }
         Some(StreamId { slot: self.last as u32, number })
+    }
+
+    fn position(&self, number: u32) -> Option<usize> {
+        self.index.binary_search_by_key(&number, |id| id.number).ok()
     }
 
     /// None once the caller has finished it.
@@ -134,19 +151,9 @@ impl Streams {
         self.numbers.len() - self.free.len()
     }
 
-    /// Slots, some of which may be free.
-    pub(crate) fn slots(&self) -> usize {
-        self.numbers.len()
-    }
-
-    pub(crate) fn at(&mut self, slot: usize) -> Option<(StreamId, &mut Stream)> {
-        let number = *self.numbers.get(slot).filter(|number| **number != 0)?;
-        Some((StreamId { slot: slot as u32, number }, &mut self.streams[slot]))
-    }
-
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut Stream)> {
-        let streams = self.numbers.iter().copied().zip(&mut self.streams);
-        streams.filter(|(number, _)| *number != 0)
+    /// Returns the streams, the oldest first.
+    pub(crate) fn ids(&self) -> Vec<StreamId> {
+        self.index.iter().copied().collect()
     }
 
     /// Gives room back that a quiet connection does not need.

@@ -1914,8 +1914,8 @@ spec:
                           - {}
                           - {}
                           description: |-
-                            Receive window of a stream, on client and backend connections, from 64Ki to 1Gi. The sidecar lowers it to 64Ki
-                            while slow readers make data pile up. The default is 4Mi.
+                            Receive window of a stream, on client and backend connections, from 64Ki to 1Gi. Uploads start with 1Mi at most.
+                            The sidecar lowers the window while slow readers make data pile up. The default is 4Mi.
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0

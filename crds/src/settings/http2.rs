@@ -44,8 +44,8 @@ pub struct Http2Settings {
     #[schemars(range(min = 1, max = MAX_STREAM_LIMIT))]
     pub backend_max_concurrent_streams: Option<u32>,
 
-    /// Receive window of a stream, on client and backend connections, from 64Ki to 1Gi. The sidecar lowers it to 64Ki
-    /// while slow readers make data pile up. The default is 4Mi.
+    /// Receive window of a stream, on client and backend connections, from 64Ki to 1Gi. Uploads start with 1Mi at most.
+    /// The sidecar lowers the window while slow readers make data pile up. The default is 4Mi.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream_window: Option<ByteSize>,
 

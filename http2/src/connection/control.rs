@@ -1,10 +1,10 @@
 //! Frames that are about the connection, or end a stream.
 
-use super::{CONNECTION_WINDOW, Connection, INITIAL_WINDOW, LEAVING, Leaving};
+use super::{Connection, INITIAL_WINDOW, LEAVING, Leaving, MIN_STREAM_AGE};
 use crate::{
     error::{Error, Reason},
     event::{Event, ResetCause},
-    frame::{self, HEADER, Header},
+    frame::{self, Header},
     head::MAX_HEAD,
 };
 
@@ -29,19 +29,32 @@ impl Connection {
             (ENABLE_PUSH, 0)
         };
         let connects = self.is_server && self.settings.extended_connect;
+        let window = self.inflow.stream_window;
         let settings = [
             Some(role),
+            (window != INITIAL_WINDOW).then_some((INITIAL_WINDOW_SIZE, window)),
             Some((MAX_HEADER_LIST_SIZE, MAX_HEAD as u32)),
             Some((NO_RFC7540_PRIORITIES, 1)),
             connects.then_some((ENABLE_CONNECT_PROTOCOL, 1)),
         ];
-        let settings = settings.into_iter().flatten();
+        self.write_settings(settings.into_iter().flatten());
+        if self.settings.connection_window > INITIAL_WINDOW {
+            let increment = self.settings.connection_window - INITIAL_WINDOW;
+            frame::number(&mut self.output, frame::WINDOW_UPDATE, 0, increment);
+        }
+    }
+
+    /// Sends a changed initial stream window.
+    pub(super) fn announce_stream_window(&mut self) {
+        self.write_settings([(INITIAL_WINDOW_SIZE, self.inflow.stream_window)].into_iter());
+    }
+
+    fn write_settings(&mut self, settings: impl Iterator<Item = (u16, u32)> + Clone) {
         frame::header(&mut self.output, settings.clone().count() * 6, frame::SETTINGS, 0, 0);
         for (name, value) in settings {
             self.output.extend_from_slice(&name.to_be_bytes());
             self.output.extend_from_slice(&value.to_be_bytes());
         }
-        frame::number(&mut self.output, frame::WINDOW_UPDATE, 0, CONNECTION_WINDOW - INITIAL_WINDOW);
     }
 
     pub(super) fn take_control(
@@ -53,6 +66,9 @@ impl Connection {
         let is_of_connection = matches!(kind, frame::SETTINGS | frame::PING | frame::GOAWAY);
         if kind != frame::WINDOW_UPDATE && is_of_connection != (number == 0) {
             return Err(Error::protocol("a frame is of a stream that its type does not fit"));
+        }
+        if kind != frame::WINDOW_UPDATE {
+            self.spend_control()?;
         }
         match kind {
             frame::PRIORITY => self.take_priority(number, payload),
@@ -84,13 +100,20 @@ impl Connection {
             return Err(Error::protocol("a stream was reset that was never opened"));
         }
         let Some(id) = self.streams.find(number) else { return Ok(None) };
-        let is_server = self.is_server;
-        let Some(stream) = self.streams.get(id).filter(|stream| !stream.reset) else { return Ok(None) };
-        (stream.reset, stream.reset_by_peer) = (true, true);
-        if is_server && !stream.responded {
-            self.spend_reset()?;
+        if !self.mark_reset(id) {
+            return Ok(None);
         }
-        let is_unprocessed = !is_server && reason == Reason::REFUSED_STREAM;
+        let Some(stream) = self.streams.get(id) else { return Ok(None) };
+        stream.reset_by_peer = true;
+        // A server that has begun its response has processed the request, whatever it claims.
+        let is_unprocessed = !self.is_server && !stream.responded && reason == Reason::REFUSED_STREAM;
+        if self.is_server && !stream.responded {
+            if self.now < stream.opened_at + MIN_STREAM_AGE {
+                self.spend_reset()?;
+            } else {
+                self.resets.refill(1);
+            }
+        }
         let cause = if is_unprocessed { ResetCause::Unprocessed } else { ResetCause::Peer };
         Ok(Some(Event::Reset { stream: id, reason, cause }))
     }
@@ -104,12 +127,19 @@ impl Connection {
         if is_ack {
             return Ok(());
         }
+        // Only the last window of a frame is applied, because that visits every stream.
+        let mut window = self.peer.window;
         for [a, b, value @ ..] in settings {
-            self.take_setting(u16::from_be_bytes([*a, *b]), u32::from_be_bytes(*value))?;
+            let name = u16::from_be_bytes([*a, *b]);
+            let value = u32::from_be_bytes(*value);
+            self.take_setting(name, value)?;
+            if name == INITIAL_WINDOW_SIZE {
+                window = value;
+            }
         }
+        self.set_peer_window(window)?;
         self.peer.is_silent = false;
         frame::header(&mut self.output, 0, frame::SETTINGS, frame::ACK, 0);
-        self.replies += HEADER;
         Ok(())
     }
 
@@ -125,7 +155,6 @@ impl Connection {
             INITIAL_WINDOW_SIZE if value > frame::MAX_31 => {
                 return Err(Error::new(Reason::FLOW_CONTROL_ERROR, "a window is larger than any may be"));
             }
-            INITIAL_WINDOW_SIZE => return self.set_window(value),
             MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
                 return Err(Error::protocol("a setting for the length of frames is out of its range"));
             }
@@ -145,7 +174,6 @@ impl Connection {
         if !header.has(frame::ACK) {
             frame::header(&mut self.output, payload.len(), frame::PING, frame::ACK, 0);
             self.output.extend_from_slice(&payload);
-            self.replies += HEADER + payload.len();
         } else if payload == LEAVING && matches!(self.leaving, Leaving::Announced(_)) {
             self.say_last();
         }
@@ -161,12 +189,9 @@ impl Connection {
         let reason = Reason(u32::from_be_bytes(*reason));
         self.peer.is_leaving = true;
         if !self.is_server {
-            for (_, stream) in
-                self.streams.iter_mut().filter(|(number, stream)| *number > last && !stream.reset)
-            {
-                stream.unprocessed = Some(reason);
-                self.has_news = true;
-            }
+            let excluded = self.streams.ids().into_iter().filter(|id| id.number() > last);
+            self.unprocessed.extend(excluded.map(|id| (id, reason)));
+            self.has_news = true;
         }
         Ok(Some(Event::GoAway { reason }))
     }

@@ -1,8 +1,8 @@
 //! Heads that come: requests, responses and trailers.
 
-use super::{CONNECTION_WINDOW, Connection, INITIAL_WINDOW, MADE_UP, receive::Block};
+use super::{CONTROL_PER_MESSAGE_FRAME, Connection, receive::Block};
 use crate::{
-    error::{Error, Reason},
+    error::{Error, Guard, Reason},
     event::{Event, ResetCause},
     frame::{self, Header},
     head::{Head, MAX_HEAD},
@@ -10,8 +10,10 @@ use crate::{
     streams::{Stream, StreamId},
 };
 
-/// Frames after the first that one head may come in.
-const MOST_CONTINUATIONS: usize = 8;
+/// Size up to which an oversized header block fails only its own stream. A server's limit is lower, because it has many
+/// peers; a client's connection carries the requests of many callers.
+const MAX_REQUEST_BLOCK: usize = 4 * MAX_HEAD;
+const MAX_RESPONSE_BLOCK: usize = 64 * MAX_HEAD;
 
 impl Connection {
     pub(super) fn take_headers(
@@ -30,8 +32,7 @@ impl Connection {
             return self.take_block(header.stream, is_last, depends_on_itself, fragment, head);
         }
         let bytes = fragment.to_vec();
-        self.incoming.block =
-            Some(Block { stream: header.stream, is_last, depends_on_itself, frames: 0, bytes });
+        self.incoming.block = Some(Block { stream: header.stream, is_last, depends_on_itself, bytes });
         Ok(None)
     }
 
@@ -42,9 +43,10 @@ impl Connection {
         head: &mut Head,
     ) -> Result<Option<Event<'static>>, Error> {
         let Some(mut block) = self.incoming.block.take() else { return Ok(None) };
-        block.frames += 1;
-        if block.frames > MOST_CONTINUATIONS || block.bytes.len() + payload.len() > MAX_HEAD {
-            return Err(Error::calm("a head does not come to its end"));
+        self.spend_control()?;
+        let max_size = if self.is_server { MAX_REQUEST_BLOCK } else { MAX_RESPONSE_BLOCK };
+        if block.bytes.len() + payload.len() > max_size {
+            return Err(Guard::HeaderSize.into());
         }
         block.bytes.extend_from_slice(payload);
         if header.has(frame::END_HEADERS) {
@@ -63,13 +65,13 @@ impl Connection {
         fields: &[u8],
         head: &mut Head,
     ) -> Result<Option<Event<'static>>, Error> {
-        self.control.refill(MADE_UP);
-        head.clear();
+        self.control.refill(CONTROL_PER_MESSAGE_FRAME);
+        head.clear(fields.len());
         self.decoder.decode(fields, head).map_err(|bad| match bad {
             BadBlock::Malformed => {
                 Error::new(Reason::COMPRESSION_ERROR, "the fields of a head cannot be read")
             }
-            BadBlock::TooLarge => Error::calm("a head is many times too large"),
+            BadBlock::TooLarge => Guard::HeaderSize.into(),
         })?;
         head.finish();
         match self.streams.find(number) {
@@ -90,12 +92,14 @@ impl Connection {
             return Err(Error::protocol("a client has opened a stream with an even number"));
         }
         self.last = number;
-        self.tiny.reset_empty();
         if number > self.last_served {
             // The client knows that it is to ask elsewhere.
             return Ok(None);
         }
-        if self.streams.len() >= self.settings.max_streams as usize {
+        // A client may replace the streams that it has reset before the caller has finished them, but only once.
+        let max_streams = self.settings.max_streams as usize;
+        if self.streams.len() >= max_streams + self.reset_streams.min(max_streams) {
+            self.has_refused = true;
             return self.refuse(number, Reason::REFUSED_STREAM);
         }
         let length = head.length();
@@ -105,7 +109,7 @@ impl Connection {
         if is_broken || !is_request {
             return self.refuse(number, Reason::PROTOCOL_ERROR);
         }
-        let mut stream = Stream::new(i64::from(self.peer.window), INITIAL_WINDOW);
+        let mut stream = Stream::new(i64::from(self.peer.window), self.now);
         (stream.receive_ended, stream.left) = (end, length);
         Ok(Some(Event::Head { stream: self.streams.add(number, stream), end }))
     }
@@ -113,7 +117,7 @@ impl Connection {
     /// Ends a stream that the caller never sees.
     pub(super) fn refuse(&mut self, number: u32, reason: Reason) -> Result<Option<Event<'static>>, Error> {
         self.spend_reset()?;
-        self.reset(number, reason, i64::from(INITIAL_WINDOW));
+        self.reset(number, reason, i64::from(self.settings.initial_stream_window));
         Ok(None)
     }
 
@@ -133,9 +137,17 @@ impl Connection {
         if stream.receive_ended {
             return self.break_off(id, Reason::STREAM_CLOSED).map(Some);
         }
+        if head.is_too_large() {
+            self.break_off(id, Reason::PROTOCOL_ERROR)?;
+            return Ok(Some(Event::Reset {
+                stream: id,
+                reason: Reason::PROTOCOL_ERROR,
+                cause: ResetCause::HeaderSize,
+            }));
+        }
         if is_server || stream.responded {
             let is_whole = stream.left.is_none_or(|left| left == 0);
-            if is_broken || !end || !is_whole || !head.is_trailers() || head.is_too_large() {
+            if is_broken || !end || !is_whole || !head.is_trailers() {
                 return self.break_off(id, Reason::PROTOCOL_ERROR).map(Some);
             }
             stream.receive_ended = true;
@@ -143,7 +155,7 @@ impl Connection {
         }
         let status = head.status();
         let is_interim = status < 200;
-        if is_broken || head.is_too_large() || !head.is_response() || is_interim && end {
+        if is_broken || !head.is_response() || is_interim && end {
             return self.break_off(id, Reason::PROTOCOL_ERROR).map(Some);
         }
         if !is_interim {
@@ -184,15 +196,13 @@ impl Connection {
     /// Ends a stream on which the peer has broken the rules.
     pub(super) fn break_off(&mut self, id: StreamId, reason: Reason) -> Result<Event<'static>, Error> {
         self.spend_reset()?;
-        let mut window = i64::from(CONNECTION_WINDOW);
-        if let Some(stream) = self.streams.get(id) {
-            (stream.reset, window) = (true, stream.receive_window);
-        }
+        let window = self.remaining_window(id);
+        self.mark_reset(id);
         self.reset(id.number(), reason, window);
         Ok(Event::Reset { stream: id, reason, cause: ResetCause::Fault })
     }
 
     pub(super) fn spend_reset(&mut self) -> Result<(), Error> {
-        if self.resets.spend(self.now) { Ok(()) } else { Err(Error::calm("too many streams are reset")) }
+        if self.resets.spend(self.now) { Ok(()) } else { Err(Guard::Resets.into()) }
     }
 }

@@ -1,8 +1,10 @@
 //! One connection, of either role.
 
 mod control;
-mod flow;
 mod heads;
+mod inflow;
+mod keepalive;
+mod outflow;
 mod receive;
 mod send;
 
@@ -13,57 +15,87 @@ use std::{
 
 use crate::{
     budget::{Budget, Micros, SECOND},
-    error::{Error, Reason},
+    error::{Error, Guard, Reason},
+    event::{Event, ResetCause},
     frame::{self, MAX_31, PREFACE},
     hpack::{Decoder, Encoder},
     streams::{StreamId, Streams},
 };
 
+pub use keepalive::Keepalive;
 pub use send::{Fields, Target};
 
 /// The initial size of a window (RFC 9113, 6.9.2), for which no setting has to be sent.
 const INITIAL_WINDOW: u32 = 65_535;
 
-/// Window of the whole connection. It opens as bytes come, so that no stalled stream stops others.
-const CONNECTION_WINDOW: u32 = 4 << 20;
+/// Burst, in addition to one for each allowed stream, and refill interval for streams that are reset as soon as they
+/// open, or for a protocol error. A client can cause those without waiting for anything (CVE-2023-44487, CVE-2025-8671).
+const RESET_BURST: u64 = 1000;
+const RESET_INTERVAL: Micros = SECOND / 1000;
 
-/// Resets that cost a peer nothing: so many at once, and 33 a second.
-const MOST_RESETS: u64 = 500;
-const EACH_RESET: Micros = 30_000;
+/// A stream that the client cancels at this age or later has occupied its slot like any other request, and is free.
+const MIN_STREAM_AGE: Micros = SECOND / 1000;
 
-/// Frames that say nothing about a message: so many at once, and 100 a second.
-const MOST_CONTROL: u64 = 1000;
-const EACH_CONTROL: Micros = 10_000;
+/// Burst, in addition to one for each allowed stream, and refill interval for frames that belong to no message.
+const CONTROL_BURST: u64 = 10_000;
+const CONTROL_INTERVAL: Micros = SECOND / 1000;
 
-/// The same that each frame of a message makes up for.
-const MADE_UP: u64 = 10;
+/// Control frames that each frame of a message pays for.
+const CONTROL_PER_MESSAGE_FRAME: u64 = 10;
 
-/// Replies that wait to be sent, in bytes, before no more is read.
-const MOST_REPLIES: usize = 16 * 1024;
+/// Unsent bytes above which a server stops reading requests, and a client should use another connection.
+const CONGESTED_BYTES: usize = 1 << 20;
 
-/// Output that waits for a peer that does not read.
-const MOST_UNSENT: usize = 4 << 20;
+/// Unsent bytes above which the connection is closed. Only headers and control frames can pile up like this.
+const MAX_UNSENT_BYTES: usize = 32 << 20;
+
+/// Sent bytes at the front of the output above which they are removed without waiting for the rest to be sent.
+const COMPACT_BYTES: usize = 256 * 1024;
 
 /// Room for output that a quiet connection keeps.
 const KEPT: usize = 4 * 1024;
 
-/// The peer has this long to say how it speaks.
-const BEGINNING: Micros = 10 * SECOND;
+/// Time for a client to send its SETTINGS. The caller decides how long to wait for those of a server.
+const PREFACE_TIMEOUT: Micros = 30 * SECOND;
+
+/// A time that is never reached, and that can be added to an [`Instant`].
+const NEVER: Micros = Micros::MAX / 2;
 
 /// A peer has this long to acknowledge a GOAWAY. It is not cut off for its silence: a ping waits behind all that the peer has not read yet, and
 /// one that reads a large response has nothing to say.
-const PATIENCE: Micros = 20 * SECOND;
+const GOAWAY_TIMEOUT: Micros = 20 * SECOND;
 
 /// The payload of the ping by which the peer acknowledges that.
 const LEAVING: [u8; 8] = *b"leaving ";
 
 /// How a connection is to behave.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
     /// Streams at once.
     pub max_streams: u32,
     /// CONNECT may name a protocol (RFC 8441).
     pub extended_connect: bool,
+    /// Receive window that a stream starts with, unless memory is short. At least 65,535.
+    pub initial_stream_window: u32,
+    /// Size to which the receive window of a stream grows while the caller keeps up with its data.
+    pub max_stream_window: u32,
+    /// Receive window of the connection, and the buffered bytes above which stream windows are reduced.
+    pub connection_window: u32,
+    pub keepalive: Option<Keepalive>,
+}
+
+impl Settings {
+    /// Returns settings with the protocol's default stream window, which does not grow.
+    pub const fn with_max_streams(max_streams: u32) -> Self {
+        Self {
+            max_streams,
+            extended_connect: false,
+            initial_stream_window: INITIAL_WINDOW,
+            max_stream_window: INITIAL_WINDOW,
+            connection_window: 4 << 20,
+            keepalive: None,
+        }
+    }
 }
 
 /// What is known of the peer.
@@ -106,20 +138,20 @@ pub struct Connection {
     gone: VecDeque<(u32, i64)>,
     /// Those up to here may have been among them.
     forgotten: u32,
-    send_window: i64,
-    receive_window: i64,
-    /// What stream windows have grown by.
-    grown: u32,
-    /// Streams that wait for room, and what was found out for them.
-    waiting: usize,
+    /// Streams that are reset and that the caller has not finished yet.
+    reset_streams: usize,
+    /// Streams that a GOAWAY frame has excluded, and that the caller does not know of yet.
+    unprocessed: VecDeque<(StreamId, Reason)>,
+    /// A stream was refused for the limit on concurrent streams since the caller last asked.
+    has_refused: bool,
+    inflow: inflow::Inflow,
+    outflow: outflow::Outflow,
+    liveness: keepalive::Liveness,
     has_news: bool,
-    turn: usize,
     output: Vec<u8>,
     sent: usize,
-    replies: usize,
     resets: Budget,
     control: Budget,
-    tiny: flow::Tiny,
     start: Instant,
     now: Micros,
     due: Micros,
@@ -158,21 +190,20 @@ impl Connection {
             last_served: MAX_31,
             gone: VecDeque::new(),
             forgotten: 0,
-            send_window: i64::from(INITIAL_WINDOW),
-            receive_window: i64::from(CONNECTION_WINDOW),
-            grown: 0,
-            waiting: 0,
+            reset_streams: 0,
+            unprocessed: VecDeque::new(),
+            has_refused: false,
+            inflow: inflow::Inflow::new(&settings),
+            outflow: outflow::Outflow::new(),
+            liveness: keepalive::Liveness::default(),
             has_news: false,
-            turn: 0,
             output: Vec::new(),
             sent: 0,
-            replies: 0,
-            resets: Budget::new(MOST_RESETS, EACH_RESET),
-            control: Budget::new(MOST_CONTROL, EACH_CONTROL),
-            tiny: flow::Tiny::default(),
+            resets: Budget::new(RESET_BURST + u64::from(settings.max_streams), RESET_INTERVAL),
+            control: Budget::new(CONTROL_BURST + u64::from(settings.max_streams), CONTROL_INTERVAL),
             start,
             now: 0,
-            due: BEGINNING,
+            due: 0,
             leaving: Leaving::No,
             failed: None,
         };
@@ -183,15 +214,19 @@ impl Connection {
     /// Begins a turn: to be called before all else when there is something to do, and at the latest at the
     /// [deadline](Self::deadline).
     pub fn begin(&mut self, now: Instant) -> Result<(), Error> {
-        let since = now.saturating_duration_since(self.start);
-        self.now = since.as_secs() * SECOND + u64::from(since.subsec_micros());
+        self.set_time(now);
         if let Some(error) = self.failed {
             return Err(error);
         }
         if self.now >= self.due {
-            return self.look_at_time().map_err(|error| self.fail(error));
+            return self.run_timers().map_err(|error| self.fail(error));
         }
         Ok(())
+    }
+
+    fn set_time(&mut self, now: Instant) {
+        let since = now.saturating_duration_since(self.start);
+        self.now = since.as_secs() * SECOND + u64::from(since.subsec_micros());
     }
 
     /// When there is something to do if nothing else happens.
@@ -199,22 +234,23 @@ impl Connection {
         self.start + Duration::from_micros(self.due)
     }
 
-    fn look_at_time(&mut self) -> Result<(), Error> {
-        if self.peer.is_silent {
-            return Err(Error::new(
-                Reason::SETTINGS_TIMEOUT,
-                "the peer did not say in time that it speaks HTTP/2",
-            ));
+    fn run_timers(&mut self) -> Result<(), Error> {
+        self.expire_grants();
+        let mut due = self.run_keepalive()?;
+        if self.is_server && self.peer.is_silent {
+            if self.now >= PREFACE_TIMEOUT {
+                return Err(Guard::PrefaceTimeout.into());
+            }
+            due = due.min(PREFACE_TIMEOUT);
         }
-        let mut due = Micros::MAX / 2;
         if let Leaving::Announced(since) = self.leaving {
-            if self.now >= since + PATIENCE {
+            if self.now >= since + GOAWAY_TIMEOUT {
                 self.say_last();
             } else {
-                due = due.min(since + PATIENCE);
+                due = due.min(since + GOAWAY_TIMEOUT);
             }
         }
-        self.due = due.min(self.end_waits());
+        self.due = due;
         Ok(())
     }
 
@@ -234,14 +270,47 @@ impl Connection {
                 self.incoming.trim();
                 self.streams.trim();
             }
+        } else if self.sent >= COMPACT_BYTES.max(self.unsent()) {
+            self.output.drain(..self.sent);
+            self.sent = 0;
         }
-        self.replies = self.replies.min(self.output.len() - self.sent);
-        self.has_news |= self.waiting > 0;
+        self.has_news |= self.outflow.has_queue();
+    }
+
+    fn unsent(&self) -> usize {
+        self.output.len() - self.sent
+    }
+
+    /// Returns `true` while the peer is so far behind with reading that it should get no new requests.
+    pub fn is_congested(&self) -> bool {
+        self.unsent() > CONGESTED_BYTES
     }
 
     /// There may be events without more input.
     pub fn has_news(&self) -> bool {
         self.has_news
+    }
+
+    /// Returns the next event that needs no input.
+    fn news(&mut self) -> Option<Event<'static>> {
+        while let Some((id, reason)) = self.unprocessed.pop_front() {
+            if self.mark_reset(id) {
+                return Some(Event::Reset { stream: id, reason, cause: ResetCause::Unprocessed });
+            }
+        }
+        let granted = self.grant_next();
+        self.has_news = granted.is_some();
+        granted.map(|stream| Event::Room { stream })
+    }
+
+    /// Returns `true` if a stream was refused for [`Settings::max_streams`] since the last call.
+    pub fn take_refused(&mut self) -> bool {
+        std::mem::take(&mut self.has_refused)
+    }
+
+    /// Returns `true` once the peer's SETTINGS have arrived.
+    pub fn is_established(&self) -> bool {
+        !self.peer.is_silent
     }
 
     /// Streams under way, which are those that the caller has not [finished](Self::finish).
@@ -280,7 +349,7 @@ impl Connection {
             self.go_away(MAX_31, Reason::NO_ERROR, "");
             frame::header(&mut self.output, LEAVING.len(), frame::PING, 0, 0);
             self.output.extend_from_slice(&LEAVING);
-            self.due = self.due.min(self.now + PATIENCE);
+            self.due = self.due.min(self.now + GOAWAY_TIMEOUT);
         } else {
             self.say_last();
         }
@@ -302,7 +371,7 @@ impl Connection {
 
     fn fail(&mut self, error: Error) -> Error {
         self.failed = Some(error);
-        if self.output.len() - self.sent <= MOST_UNSENT {
+        if self.unsent() <= MAX_UNSENT_BYTES {
             self.go_away(self.last.min(self.last_served), error.reason, error.cause);
         }
         error
@@ -322,19 +391,29 @@ impl Connection {
         if stream.responded && stream.send_ended {
             self.resets.refill(1);
         }
-        let (is_over, window) = (stream.is_over(), stream.receive_window);
-        self.waiting -= usize::from(stream.waits.is_some());
-        self.tiny.refund(stream.tiny);
-        self.grown -= stream.window - INITIAL_WINDOW;
+        let is_over = stream.is_over();
+        self.reset_streams -= usize::from(stream.reset);
+        let window = self.remaining_window(id);
+        self.unschedule(id);
+        self.release_buffer(id);
         self.streams.remove(id);
         if !is_over {
             self.reset(id.number(), reason, window);
         }
     }
 
+    /// Marks a stream as reset. Returns `false` if it already was, or if the caller has finished it.
+    fn mark_reset(&mut self, id: StreamId) -> bool {
+        let Some(stream) = self.streams.get(id).filter(|stream| !stream.reset) else { return false };
+        stream.reset = true;
+        self.reset_streams += 1;
+        self.unschedule(id);
+        true
+    }
+
     /// Notifies the peer that a stream is over, of which so much may still arrive.
     fn reset(&mut self, number: u32, reason: Reason, window: i64) {
-        /// As many as may be under way.
+        /// Late frames for older streams are ignored without a check.
         const REMEMBERED: usize = 256;
         if self.failed.is_some() {
             return;

@@ -1,9 +1,9 @@
 //! Input -> frames -> what they mean for the caller. Data is passed on as it comes; other frames are needed whole, and what there is of
 //! one that is not is kept until the rest comes.
 
-use super::{Connection, MOST_REPLIES, MOST_UNSENT};
+use super::{Connection, MAX_UNSENT_BYTES};
 use crate::{
-    error::{Error, Reason},
+    error::{Error, Guard, Reason},
     event::Event,
     frame::{self, HEADER, Header, MAX_FRAME},
     head::Head,
@@ -40,7 +40,6 @@ pub(super) struct Block {
     pub(super) stream: u32,
     pub(super) is_last: bool,
     pub(super) depends_on_itself: bool,
-    pub(super) frames: usize,
     pub(super) bytes: Vec<u8>,
 }
 
@@ -75,6 +74,9 @@ impl Connection {
         if let Some(error) = self.failed {
             return Err(error);
         }
+        if !input.is_empty() {
+            self.liveness.record_input(self.now);
+        }
         self.next_event(input, head).map_err(|error| self.fail(error))
     }
 
@@ -85,10 +87,11 @@ impl Connection {
             {
                 return Ok(Some(event));
             }
-            if self.output.len() - self.sent > MOST_UNSENT {
-                return Err(Error::calm("the peer reads nothing"));
+            if self.unsent() > MAX_UNSENT_BYTES {
+                return Err(Guard::UnsentBytes.into());
             }
-            if input.is_empty() || self.replies > MOST_REPLIES {
+            // A client keeps reading: if both sides waited for the other to read, neither would.
+            if input.is_empty() || self.is_server && self.is_congested() {
                 return Ok(None);
             }
             if !self.incoming.preface.is_empty() {
@@ -206,7 +209,7 @@ impl Connection {
             }
             if let Some(id) = payload.stream {
                 // The caller sees none of it.
-                self.padded(id, payload.padding + 1);
+                self.return_credit(id, payload.padding as u32 + 1);
             }
         }
         let is_data = payload.left > payload.padding;
@@ -234,7 +237,8 @@ impl Connection {
             }
         }
         stream.receive_ended |= end;
-        stream.untaken += data.len() as u32;
+        stream.buffered += data.len() as u32;
+        self.add_buffered(data.len())?;
         Ok(Some(Event::Data { stream: id, data, end }))
     }
 
@@ -248,10 +252,7 @@ impl Connection {
         match header.kind {
             frame::HEADERS => self.take_headers(header, payload, head),
             frame::CONTINUATION => self.take_continuation(header, payload, head),
-            _ => {
-                self.spend_control()?;
-                self.take_control(header, payload)
-            }
+            _ => self.take_control(header, payload),
         }
     }
 
@@ -270,11 +271,7 @@ impl Connection {
     }
 
     pub(super) fn spend_control(&mut self) -> Result<(), Error> {
-        if self.control.spend(self.now) {
-            Ok(())
-        } else {
-            Err(Error::calm("too many frames that say nothing"))
-        }
+        if self.control.spend(self.now) { Ok(()) } else { Err(Guard::ControlFrames.into()) }
     }
 }
 

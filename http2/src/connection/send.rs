@@ -98,7 +98,7 @@ impl Connection {
         }
         let number = self.next;
         self.next += 2;
-        let mut stream = Stream::new(i64::from(self.peer.window), super::INITIAL_WINDOW);
+        let mut stream = Stream::new(i64::from(self.peer.window), self.now);
         (stream.send_ended, stream.bodiless) = (end, target.method == b"HEAD");
         let id = self.streams.add(number, stream);
         let names_host = !target.authority.is_empty();
@@ -128,11 +128,12 @@ impl Connection {
             return;
         };
         stream.send_ended = true;
+        self.unschedule(id);
         self.write_head(id.number(), true, |out| fields(&mut Fields { out, names_host: false }));
     }
 
     fn write_head(&mut self, number: u32, end: bool, write: impl FnOnce(&mut Vec<u8>)) {
-        self.control.refill(super::MADE_UP);
+        self.control.refill(super::CONTROL_PER_MESSAGE_FRAME);
         let out = &mut self.output;
         let start = out.len();
         out.extend_from_slice(&[0; HEADER]);

@@ -10,7 +10,7 @@ use tokio::{io::duplex, task::JoinSet, time::timeout};
 
 use crate::support::peer::{Message, Pair, Peer};
 
-const SETTINGS: Settings = Settings { max_streams: 30, extended_connect: false };
+const SETTINGS: Settings = Settings::with_max_streams(30);
 
 const ROUNDS: u64 = 25;
 

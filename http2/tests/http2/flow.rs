@@ -1,8 +1,17 @@
 //! Windows, and who waits for whom.
 
-use http2::{Connection, Event, Reason, StreamId};
+use std::time::Duration;
+
+use http2::{Connection, Event, Guard, Reason, Settings, StreamId};
 
 use crate::support::frames::*;
+
+const LARGE: Settings = Settings {
+    initial_stream_window: 1 << 20,
+    max_stream_window: 4 << 20,
+    connection_window: 4 << 20,
+    ..BOTH
+};
 
 /// Opens streams, and responds with a head.
 fn open(harness: &mut Harness, numbers: impl Iterator<Item = u32>) -> Vec<StreamId> {
@@ -47,62 +56,124 @@ fn streams_that_are_not_read_stop_no_other() {
     assert_eq!(harness.reset(), Some((streams[1].number(), Reason::FLOW_CONTROL_ERROR)));
 }
 
-#[test]
-fn a_window_grows_while_its_data_is_taken_at_once_and_all_together_by_4_mib() {
-    let mut harness = Harness::server();
-    let streams = open(&mut harness, (0..20).map(|index| 2 * index + 1));
-    let mut grown = 0;
-    for (index, stream) in streams.iter().enumerate() {
-        let mut window = 65_535;
-        for _ in 0..1000 {
-            harness.give(&frame(DATA, 0, stream.number(), &[0; 16_384])).unwrap();
-            harness.connection.taken(*stream, 16_384);
-            harness.give(b"").unwrap();
-            window = window - 16_384 + opened(&mut harness, stream.number());
-        }
-        // What was taken last may not have been said yet.
-        if index < 4 {
-            assert!((500_000..=1_048_560).contains(&window), "{window} of stream {index}");
-        }
-        grown += window.saturating_sub(65_535);
-    }
-    assert!(grown <= 4 << 20, "{grown}");
-    // When streams are over, others may grow.
-    harness.connection.finish(streams[0], Reason::CANCEL);
-    let stream = open(&mut harness, std::iter::once(101))[0];
-    let mut window = 65_535;
-    for _ in 0..200 {
-        harness.give(&frame(DATA, 0, 101, &[0; 16_384])).unwrap();
-        harness.connection.taken(stream, 16_384);
-        harness.give(b"").unwrap();
-        window = window - 16_384 + opened(&mut harness, 101);
-    }
-    assert!(window > 500_000, "{window}");
+/// Returns the initial stream windows that were announced since the last call.
+fn announced(harness: &mut Harness) -> Vec<u32> {
+    let settings = harness.replies.extract_if(.., |reply| reply.0 == SETTINGS);
+    settings.map(|reply| u32::from_be_bytes(reply.3[2..].try_into().unwrap())).collect()
+}
+
+fn send_mebibyte(harness: &mut Harness, stream: StreamId) -> Result<(), http2::Error> {
+    harness.each(&frame(DATA, 0, stream.number(), &[0; 16_384]).repeat(64), |_, _| {})
 }
 
 #[test]
-fn streams_take_turns_while_a_slow_client_reads() {
-    let mut harness = Harness::server();
-    harness.give(&[setting(4, 1 << 20), number(WINDOW_UPDATE, 0, 1 << 30)].concat()).unwrap();
-    let streams = open(&mut harness, [1, 3, 5].into_iter());
-    let body = vec![0; 100_000];
-    let mut left = [100_000; 3];
-    for stream in &streams {
-        left[stream.slot()] -= harness.connection.send_data(*stream, &body, true);
-    }
-    let mut turns = Vec::new();
-    while left != [0; 3] {
-        while let Some(event) = harness.connection.receive(&mut &[][..], &mut harness.head).unwrap() {
-            let Event::Room { stream } = event else { panic!("{event:?}") };
-            turns.push(stream.slot());
-            let left = &mut left[stream.slot()];
-            *left -= harness.connection.send_data(stream, &body[..*left], true);
+fn windows_of_fast_streams_grow_within_the_connection_window() {
+    let mut harness = Harness::server_with(LARGE);
+    let streams = open(&mut harness, [1, 3, 5, 7].into_iter());
+    let grow = |harness: &mut Harness, stream: StreamId| {
+        for _ in 0..640 {
+            harness.give(&frame(DATA, 0, stream.number(), &[0; 16_384])).unwrap();
+            harness.connection.taken(stream, 16_384);
         }
-        let waiting = harness.connection.output().len();
-        assert!(waiting < 66_000);
-        harness.connection.written(20_000.min(waiting));
+        harness.read_replies();
+        // Up to a quarter of the window is not returned yet.
+        opened(harness, stream.number()).saturating_sub(640 * 16_384).div_ceil(1 << 20)
+    };
+    assert_eq!(grow(&mut harness, streams[0]), 3);
+    assert_eq!(grow(&mut harness, streams[1]), 1);
+    assert_eq!(grow(&mut harness, streams[2]), 0);
+    harness.connection.finish(streams[0], Reason::CANCEL);
+    assert_eq!(grow(&mut harness, streams[3]), 3);
+}
+
+#[test]
+fn backlog_reduces_stream_windows_until_it_drains() {
+    let mut harness = Harness::server_with(LARGE);
+    let streams = open(&mut harness, (0..6).map(|index| 2 * index + 1));
+    harness.give(&frame(DATA, 0, 11, &[0; 10_000]).repeat(10)).unwrap();
+    harness.connection.taken(streams[5], 100_000);
+    for stream in &streams[..4] {
+        send_mebibyte(&mut harness, *stream).unwrap();
     }
-    assert_eq!(turns[..18], [1, 2, 0].repeat(6));
+    assert_eq!((announced(&mut harness), opened(&mut harness, 11)), (vec![], 0));
+    send_mebibyte(&mut harness, streams[4]).unwrap();
+    assert_eq!(announced(&mut harness), [65_535]);
+    assert_eq!(opened(&mut harness, 11), 100_000, "or the stream would be blocked for ever");
+    assert_eq!(harness.reset(), None, "data in flight is accepted");
+    for stream in &streams[..3] {
+        assert_eq!(announced(&mut harness), []);
+        harness.connection.finish(*stream, Reason::CANCEL);
+        harness.read_replies();
+    }
+    assert_eq!(announced(&mut harness), [1 << 20]);
+}
+
+#[test]
+fn memory_pressure_reduces_stream_windows() {
+    let mut harness = Harness::server_with(LARGE);
+    for (has_pressure, expected) in [(true, vec![16_384]), (true, vec![]), (false, vec![1 << 20])] {
+        harness.connection.set_memory_pressure(has_pressure);
+        harness.read_replies();
+        assert_eq!(announced(&mut harness), expected);
+    }
+}
+
+#[test]
+fn peer_that_ignores_the_reduction_is_disconnected() {
+    let mut harness = Harness::server_with(LARGE);
+    let streams = open(&mut harness, (0..20).map(|index| 2 * index + 1));
+    let mut results = streams.iter().map(|stream| send_mebibyte(&mut harness, *stream));
+    assert!(results.by_ref().take(13).all(|result| result.is_ok()));
+    assert_eq!(results.next().unwrap().unwrap_err().guard, Some(Guard::BufferedBytes));
+}
+
+/// Returns a server whose output is full, with all streams waiting for their turn.
+fn congested(count: u32) -> (Harness, Vec<StreamId>) {
+    let mut harness = Harness::server();
+    harness.give(&[setting(4, 1 << 30), number(WINDOW_UPDATE, 0, 1 << 30)].concat()).unwrap();
+    let streams = open(&mut harness, (0..count).map(|index| 2 * index + 1));
+    for stream in &streams {
+        while harness.connection.send_data(*stream, &[0; 16_384], false) > 0 {}
+    }
+    (harness, streams)
+}
+
+/// Writes the output, and returns the streams that may send then.
+fn granted(harness: &mut Harness) -> Vec<StreamId> {
+    let mut streams = Vec::new();
+    harness.read_replies();
+    let collect = |_: &mut Connection, event: Event<'_>| match event {
+        Event::Room { stream } => streams.push(stream),
+        event => panic!("{event:?}"),
+    };
+    harness.each(b"", collect).unwrap();
+    streams
+}
+
+#[test]
+fn waiting_streams_take_turns() {
+    let (mut harness, _) = congested(100);
+    let mut frames = [0; 100];
+    for _ in 0..75 {
+        let streams = granted(&mut harness);
+        assert_eq!(streams.len(), 4, "no more are woken than there is room for");
+        for stream in streams {
+            while harness.connection.send_data(stream, &[0; 16_384], false) > 0 {
+                frames[stream.slot()] += 1;
+            }
+        }
+    }
+    assert_eq!(frames, [3; 100]);
+}
+
+#[test]
+fn unused_turn_goes_to_the_next_stream() {
+    let (mut harness, streams) = congested(8);
+    assert_eq!(granted(&mut harness), streams[..4]);
+    assert_eq!(granted(&mut harness), []);
+    harness.wait(Duration::from_millis(10));
+    assert!(harness.connection.deadline() <= harness.now);
+    assert_eq!(granted(&mut harness), streams[4..]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http2::{Connection, Event, Field, Reason};
+use http2::{Connection, Event, Field, Guard, Keepalive, Reason, Settings, StreamId, Target};
 
 use crate::support::frames::*;
 
@@ -33,13 +33,45 @@ fn repeat(
     None
 }
 
+/// Opens stream 1, and sends response headers on it.
+fn open_stream(harness: &mut Harness) -> StreamId {
+    let mut opened = None;
+    let respond = |connection: &mut Connection, event: Event<'_>| {
+        let Event::Head { stream, .. } = event else { panic!("{event:?}") };
+        connection.respond(stream, 200, |_| {}, false);
+        opened = Some(stream);
+    };
+    harness.each(&frame(HEADERS, OPEN, 1, GET), respond).unwrap();
+    harness.replies.clear();
+    opened.unwrap()
+}
+
+fn pings(harness: &Harness) -> usize {
+    harness.replies.iter().filter(|reply| reply.0 == PING).count()
+}
+
 #[test]
-fn requests_may_be_taken_back_500_times_and_33_times_a_second() {
+fn expired_deadlines_are_not_a_reset_flood() {
+    let mut harness = Harness::server();
+    for round in 0..500 {
+        let streams = (0..100).map(|index| 2 * (100 * round + index) + 1);
+        let requests: Vec<u8> =
+            streams.clone().flat_map(|stream| frame(HEADERS, WHOLE, stream, GET)).collect();
+        harness.give(&requests).unwrap();
+        harness.wait(Duration::from_millis(2));
+        let resets: Vec<u8> = streams.flat_map(|stream| number(RST_STREAM, stream, 8)).collect();
+        harness.each(&resets, finish_reset).unwrap();
+    }
+    assert_eq!(harness.replies, []);
+}
+
+#[test]
+fn rapid_resets_close_the_connection() {
     let taken_back = |stream| [frame(HEADERS, WHOLE, stream, GET), number(RST_STREAM, stream, 8)].concat();
     let (mut harness, mut next) = (Harness::server(), 1);
-    assert_eq!(repeat(&mut harness, &mut next, 500, taken_back), None);
+    assert_eq!(repeat(&mut harness, &mut next, 1100, taken_back), None);
     harness.wait(SECOND);
-    assert_eq!(repeat(&mut harness, &mut next, 33, taken_back), None);
+    assert_eq!(repeat(&mut harness, &mut next, 1000, taken_back), None);
     // A response makes up for one.
     let respond = |connection: &mut Connection, event: Event<'_>| {
         let Event::Head { stream, .. } = event else { panic!("{event:?}") };
@@ -72,16 +104,16 @@ fn errors_by_which_a_client_has_its_streams_reset_count_like_resets() {
     let malformed = |stream| frame(HEADERS, WHOLE, stream, b"\x82");
     for frames in [&broken as &dyn Fn(u32) -> Vec<u8>, &malformed] {
         let (mut harness, mut next) = (Harness::server(), 1);
-        assert_eq!(repeat(&mut harness, &mut next, 500, frames), None);
+        assert_eq!(repeat(&mut harness, &mut next, 1100, frames), None);
         assert_eq!(repeat(&mut harness, &mut next, 1, frames), Some(CALM));
     }
 }
 
 #[test]
-fn a_stream_counts_until_what_it_has_caused_has_ended() {
+fn reset_streams_occupy_at_most_twice_the_slots() {
     let mut harness = Harness::server();
     let mut over = Vec::new();
-    for index in 0..100 {
+    for index in 0..200 {
         let stream = 2 * index + 1;
         let bytes = [frame(HEADERS, WHOLE, stream, GET), number(RST_STREAM, stream, 8)].concat();
         let keep = |_: &mut Connection, event: Event<'_>| {
@@ -91,36 +123,49 @@ fn a_stream_counts_until_what_it_has_caused_has_ended() {
         };
         harness.each(&bytes, keep).unwrap();
     }
-    assert_eq!((over.len(), harness.reset()), (100, None));
-    harness.give(&frame(HEADERS, WHOLE, 201, GET)).unwrap();
-    assert_eq!(harness.reset(), Some((201, Reason::REFUSED_STREAM)));
+    assert_eq!((over.len(), harness.reset(), harness.connection.take_refused()), (200, None, false));
+    harness.give(&frame(HEADERS, WHOLE, 401, GET)).unwrap();
+    assert_eq!(harness.reset(), Some((401, Reason::REFUSED_STREAM)));
+    assert!(harness.connection.take_refused());
     harness.connection.finish(over[0], Reason::CANCEL);
-    assert_eq!(harness.give(&frame(HEADERS, WHOLE, 203, GET)).unwrap().len(), 1);
+    assert_eq!(harness.give(&frame(HEADERS, WHOLE, 403, GET)).unwrap().len(), 1);
 }
 
 #[test]
-fn a_head_comes_in_nine_frames_and_64_kib_at_most() {
-    let head = |continuations: usize, size: usize| {
-        let rest = |flags| frame(CONTINUATION, flags, 1, &b"\x10\x01a\x01b".repeat(size / 5));
+fn header_block_is_limited_by_bytes_not_frames() {
+    let head = |continuations: usize, field: &[u8]| {
+        let rest = |flags| frame(CONTINUATION, flags, 1, field);
         [frame(HEADERS, 1, 1, GET), rest(0).repeat(continuations - 1), rest(END_HEADERS)].concat()
     };
-    assert_eq!(Harness::server().give(&head(8, 50)).unwrap().len(), 1);
-    assert_eq!(Harness::server().give(&head(9, 50)).unwrap_err().reason, CALM);
-    // Of text, so that it is not too large in another way.
-    let text = |length: usize| {
-        let part = |flags, length| frame(CONTINUATION, flags, 1, &vec![b'a'; length]);
-        let first = [GET, b"\x00\x01a\x7f"].concat();
-        // 127 and what these bytes say.
-        let length_code =
-            [(length - 127) as u8 | 0x80, ((length - 127) >> 7) as u8 | 0x80, ((length - 127) >> 14) as u8];
-        let first = frame(HEADERS, 1, 1, &[&first[..], &length_code].concat());
-        let before = GET.len() + 7;
-        (before + length, [first, part(0, 16_000).repeat(4), part(END_HEADERS, length - 64_000)].concat())
+    let guard = |bytes: &[u8]| Harness::server().give(bytes).unwrap_err().guard;
+    assert_eq!(Harness::server().give(&head(500, b"\x10\x01a\x01b")).unwrap().len(), 1);
+    assert_eq!(guard(&head(20_000, b"")), Some(Guard::ControlFrames));
+    let large = [&b"\x00\x01a\x7f\xa1\x1e"[..], &[b'b'; 4000]].concat();
+    let mut harness = Harness::server();
+    assert_eq!(harness.give(&head(65, &large)).unwrap().len(), 1);
+    assert!(harness.head.is_too_large());
+    assert_eq!(guard(&head(66, &large)), Some(Guard::HeaderSize));
+}
+
+#[test]
+fn oversized_trailers_reset_only_their_stream() {
+    let mut harness = Harness::client();
+    let target = Target {
+        method: b"GET",
+        scheme: b"http",
+        authority: b"a",
+        path: b"/",
+        protocol: b"",
+        never_indexed: false,
     };
-    let (size, bytes) = text(65_536 - GET.len() - 7);
-    assert_eq!(size, 65_536);
-    assert_eq!(Harness::server().give(&bytes).unwrap().len(), 1);
-    assert_eq!(Harness::server().give(&text(65_536 - GET.len() - 6).1).unwrap_err().reason, CALM);
+    harness.connection.request(&target, |_| {}, true).unwrap();
+    harness.give(&frame(HEADERS, OPEN, 1, OK)).unwrap();
+    let large = [&b"\x00\x01a\x7f\xa1\x1e"[..], &[b'b'; 4000]].concat();
+    let more = frame(CONTINUATION, 0, 1, &large).repeat(250);
+    let trailers = [frame(HEADERS, END_STREAM, 1, &large), more, frame(CONTINUATION, END_HEADERS, 1, b"")];
+    let events = harness.give(&trailers.concat()).unwrap();
+    assert!(matches!(&events[..], [reset] if reset.contains("HeaderSize")), "{events:?}");
+    assert!(harness.connection.may_open());
 }
 
 #[test]
@@ -142,155 +187,156 @@ fn a_head_that_is_too_large_is_for_the_caller_to_refuse_and_one_four_times_as_la
     assert_eq!(is_too_large(&bomb(16)), Ok(false));
     assert_eq!(is_too_large(&bomb(17)), Ok(true));
     assert_eq!(is_too_large(&bomb(64)), Ok(true));
-    assert_eq!(is_too_large(&bomb(66)).unwrap_err().reason, CALM);
-    assert_eq!(is_too_large(&small(128)), Ok(false));
-    assert_eq!(is_too_large(&small(129)), Ok(true));
-    assert_eq!(is_too_large(&small(512)), Ok(true));
-    assert_eq!(is_too_large(&small(513)).unwrap_err().reason, CALM);
+    assert_eq!(is_too_large(&bomb(68)).unwrap_err().reason, CALM);
+    assert_eq!(is_too_large(&small(1024)), Ok(false));
+    assert_eq!(is_too_large(&small(1025)), Ok(true));
+    assert_eq!(is_too_large(&small(4000)), Ok(true));
+    assert_eq!(is_too_large(&small(5000)).unwrap_err().reason, CALM);
     // Cookies come in pieces, which are one field.
     let cookies = [GET, &b"\x60\x03a=b"[..], &b"\xbe".repeat(400)].concat();
     assert_eq!(is_too_large(&frame(HEADERS, WHOLE, 1, &cookies)), Ok(false));
 }
 
 #[test]
-fn frames_that_say_nothing_may_come_1000_times_and_more_between_those_that_do() {
+fn control_frame_floods_close_the_connection() {
     let kinds = [
         frame(PING, 0, 0, &[0; 8]),
         frame(SETTINGS, 0, 0, b""),
         frame(PRIORITY, 0, 9, &[0; 5]),
         number(WINDOW_UPDATE, 0, 1),
         frame(0x77, 0, 0, b"abc"),
+        frame(DATA, 0, 1, b""),
     ];
     for kind in kinds {
         let mut harness = Harness::server();
-        // Its first settings were one.
-        assert!(harness.give(&kind.repeat(999)).is_ok());
-        harness.give(&frame(HEADERS, WHOLE, 1, GET)).unwrap();
-        assert!(harness.give(&kind.repeat(10)).is_ok(), "a request makes up for ten");
+        open_stream(&mut harness);
+        assert!(harness.give(&kind.repeat(10_100)).is_ok());
+        harness.give(&frame(HEADERS, WHOLE, 3, GET)).unwrap();
+        assert!(harness.give(&kind.repeat(10)).is_ok(), "a request pays for ten");
         harness.wait(SECOND);
-        assert!(harness.give(&kind.repeat(100)).is_ok(), "and a second for a hundred");
-        assert_eq!(harness.give(&kind).unwrap_err().reason, CALM);
+        assert!(harness.give(&kind.repeat(1000)).is_ok(), "a second pays for a thousand");
+        assert_eq!(harness.give(&kind).unwrap_err().guard, Some(Guard::ControlFrames));
     }
 }
 
 #[test]
-fn nothing_is_read_while_16_kib_of_replies_wait() {
+fn small_data_frames_may_fill_the_window() {
     let mut harness = Harness::server();
-    let pings = frame(PING, 0, 0, &[7; 8]).repeat(999);
-    let mut input = &pings[..];
-    assert_eq!(harness.connection.receive(&mut input, &mut harness.head), Ok(None));
-    let waiting = harness.connection.output().len();
-    assert!((16_384..16_384 + 17).contains(&waiting), "{waiting}");
-    assert_eq!(pings.len() - input.len(), waiting, "each reply is as long as its ping");
-    harness.connection.written(1000);
-    assert_eq!(harness.connection.receive(&mut input, &mut harness.head), Ok(None));
-    assert!(input.is_empty(), "there is room again");
+    open_stream(&mut harness);
+    assert_eq!(harness.give(&frame(DATA, 0, 1, b"x").repeat(65_535)).unwrap().len(), 65_535);
+    assert_eq!(harness.reset(), None);
 }
 
 #[test]
-fn empty_data_may_come_256_times_a_second_or_between_requests() {
-    let begun = || {
-        let mut harness = Harness::server();
-        harness.give(&frame(HEADERS, OPEN, 1, GET)).unwrap();
-        harness.wait(2 * SECOND);
-        assert!(harness.give(&frame(DATA, 0, 1, b"").repeat(256)).is_ok());
-        harness
-    };
-    let empty = frame(DATA, 0, 1, b"");
-    assert_eq!(begun().give(&empty).unwrap_err().reason, CALM);
-    let mut harness = begun();
-    harness.wait(SECOND);
-    assert!(harness.give(&empty.repeat(256)).is_ok());
-    harness.give(&frame(HEADERS, OPEN, 3, GET)).unwrap();
-    assert!(harness.give(&empty.repeat(256)).is_ok());
-}
-
-#[test]
-fn tiny_data_costs_until_the_other_side_has_it() {
+fn sent_data_may_be_returned_byte_by_byte() {
     let mut harness = Harness::server();
-    let mut stream = None;
-    let keep = |_: &mut Connection, event: Event<'_>| {
-        if let Event::Head { stream: new, .. } = event {
-            stream = Some(new);
-        }
-    };
-    harness.each(&frame(HEADERS, OPEN, 1, GET), keep).unwrap();
-    let stream = stream.unwrap();
-    // Each costs 255 bytes of 64 KiB.
-    let tiny = frame(DATA, 0, 1, b"x");
-    assert!(harness.give(&tiny.repeat(257)).is_ok());
-    harness.connection.taken(stream, 129);
-    assert!(harness.give(&tiny.repeat(128)).is_ok(), "half of it was taken");
-    harness.connection.taken(stream, 256);
-    assert!(harness.give(&tiny.repeat(257)).is_ok());
-    assert_eq!(harness.give(&tiny).unwrap_err().reason, CALM);
+    let stream = open_stream(&mut harness);
+    assert_eq!(harness.connection.send_data(stream, &[0; 16_000], false), 16_000);
+    let updates = [number(WINDOW_UPDATE, 0, 1), number(WINDOW_UPDATE, 1, 1)].concat();
+    assert!(harness.give(&updates.repeat(16_000)).is_ok());
+    assert_eq!(harness.give(&updates.repeat(6000)).unwrap_err().guard, Some(Guard::ControlFrames));
 }
 
 #[test]
-fn a_client_that_opens_its_window_by_bytes_gets_few_frames() {
+fn tiny_window_is_used_without_delay() {
     let mut harness = Harness::server();
     harness.give(&setting(4, 0)).unwrap();
-    let mut stream = None;
-    let respond = |connection: &mut Connection, event: Event<'_>| {
-        let Event::Head { stream: new, .. } = event else { panic!("{event:?}") };
-        connection.respond(new, 200, |_| {}, false);
-        stream = Some(new);
-    };
-    harness.each(&frame(HEADERS, WHOLE, 1, GET), respond).unwrap();
-    let (stream, body) = (stream.unwrap(), [0; 5000]);
-    assert_eq!(harness.connection.send_data(stream, &body, true), 0);
-    let room = format!("{:?}", Event::Room { stream });
-    for window in [1, 1022] {
-        assert_eq!(harness.give(&number(WINDOW_UPDATE, 1, window)), Ok(vec![]), "it is not worth a frame");
-        assert_eq!(harness.connection.send_data(stream, &body, true), 0);
-    }
-    assert_eq!(harness.give(&number(WINDOW_UPDATE, 1, 1)), Ok(vec![room.clone()]));
-    assert_eq!(harness.connection.send_data(stream, &body, true), 1024);
-    // What is left may be sent at once, and anything after a while.
-    assert_eq!(harness.connection.send_data(stream, &body[..9], true), 0);
-    assert_eq!(harness.give(&number(WINDOW_UPDATE, 1, 5)), Ok(vec![]));
-    assert!(harness.connection.deadline() <= harness.now + SECOND / 10);
-    harness.wait(SECOND / 10);
-    assert_eq!(harness.give(b""), Ok(vec![room.clone()]));
-    assert_eq!(harness.connection.send_data(stream, &body[..9], true), 5);
-    assert_eq!(harness.connection.send_data(stream, &body[..4], true), 0);
-    assert_eq!(harness.give(&number(WINDOW_UPDATE, 1, 4)), Ok(vec![room]));
-    assert_eq!(harness.connection.send_data(stream, &body[..4], true), 4);
+    let stream = open_stream(&mut harness);
+    assert_eq!(harness.connection.send_data(stream, &[0; 5000], true), 0);
+    assert_eq!(harness.give(&number(WINDOW_UPDATE, 1, 5)), Ok(vec![format!("{:?}", Event::Room { stream })]));
+    assert_eq!(harness.connection.send_data(stream, &[0; 5000], true), 5);
 }
 
 #[test]
-fn heads_wait_for_a_client_that_does_not_read_up_to_4_mib() {
+fn server_stops_reading_while_its_output_is_congested() {
     let mut harness = Harness::server();
     let value = [b'a'; 50_000];
-    let field = Field::new(b"x-a", &value);
-    let mut unsent = 0;
-    for index in 0.. {
-        let bytes = frame(HEADERS, WHOLE, 2 * index + 1, GET);
-        match harness.connection.receive(&mut &bytes[..], &mut harness.head) {
-            Ok(Some(Event::Head { stream, .. })) => {
-                harness.connection.respond(stream, 200, |fields| fields.add(field), true);
-                harness.connection.finish(stream, Reason::NO_ERROR);
-                unsent = harness.connection.output().len();
-            }
-            Ok(event) => panic!("{event:?}"),
-            Err(error) => {
-                assert_eq!(error.reason, CALM);
-                break;
-            }
-        }
+    let requests: Vec<u8> = (0..100).flat_map(|index| frame(HEADERS, WHOLE, 2 * index + 1, GET)).collect();
+    let mut input = &requests[..];
+    while let Some(Event::Head { stream, .. }) =
+        harness.connection.receive(&mut input, &mut harness.head).unwrap()
+    {
+        harness.connection.respond(stream, 200, |fields| fields.add(Field::new(b"x-a", &value)), true);
+        harness.connection.finish(stream, Reason::NO_ERROR);
     }
-    assert!(((4 << 20) + 1..(4 << 20) + 60_000).contains(&unsent), "{unsent}");
+    let unsent = harness.connection.output().len();
+    assert!(((1 << 20) + 1..(1 << 20) + 60_000).contains(&unsent), "{unsent}");
+    harness.connection.written(600_000);
+    assert_eq!(harness.connection.output().len(), unsent - 600_000);
+    assert!(matches!(
+        harness.connection.receive(&mut input, &mut harness.head),
+        Ok(Some(Event::Head { .. }))
+    ));
 }
 
 #[test]
-fn a_peer_has_ten_seconds_to_begin() {
-    let mut harness = Harness::new(Connection::server(BOTH, std::time::Instant::now()));
-    harness.give(&http2::PREFACE[..]).unwrap();
-    harness.wait(SECOND * 9);
-    assert!(harness.give(b"").is_ok());
-    harness.wait(SECOND);
+fn unsent_output_is_bounded() {
+    let mut harness = Harness::server();
+    let Ok(Some(Event::Head { stream, .. })) =
+        harness.connection.receive(&mut &frame(HEADERS, WHOLE, 3, GET)[..], &mut harness.head)
+    else {
+        panic!("no request")
+    };
+    let value = [b'a'; 50_000];
+    while harness.connection.output().len() <= 32 << 20 {
+        harness.connection.respond(stream, 103, |fields| fields.add(Field::new(b"link", &value)), false);
+    }
+    assert_eq!(harness.give(b"").unwrap_err().guard, Some(Guard::UnsentBytes));
+}
+
+#[test]
+fn only_a_client_has_a_preface_timeout() {
+    let mut server = Harness::new(Connection::server(BOTH, std::time::Instant::now()));
+    server.give(&http2::PREFACE[..]).unwrap();
+    server.wait(SECOND * 29);
+    assert!(server.give(b"").is_ok());
+    server.wait(SECOND);
+    assert!(server.connection.deadline() <= server.now);
+    assert_eq!(server.give(b"").unwrap_err().reason, Reason::SETTINGS_TIMEOUT);
+
+    let mut client = Harness::new(Connection::client(BOTH, std::time::Instant::now()));
+    client.connection.written(http2::PREFACE.len());
+    client.wait(SECOND * 3600);
+    assert_eq!(client.give(b""), Ok(vec![]));
+}
+
+#[test]
+fn keepalive_closes_a_connection_that_does_not_answer() {
+    let keepalive = Some(Keepalive { interval: SECOND * 10, timeout: SECOND * 3 });
+    let mut harness = Harness::server_with(Settings { keepalive, ..BOTH });
+    harness.wait(SECOND * 15);
+    harness.give(b"").unwrap();
+    assert_eq!(pings(&harness), 0, "no stream is open");
+    open_stream(&mut harness);
+    for expected in 1..=2 {
+        harness.give(&frame(PING, 1, 0, &[0; 8])).unwrap();
+        harness.wait(SECOND * 10);
+        harness.give(b"").unwrap();
+        assert_eq!(pings(&harness), expected);
+    }
+    harness.wait(SECOND * 3);
     assert!(harness.connection.deadline() <= harness.now);
-    assert_eq!(harness.give(b"").unwrap_err().reason, Reason::SETTINGS_TIMEOUT);
+    assert_eq!(harness.give(b"").unwrap_err().guard, Some(Guard::PingTimeout));
+}
+
+#[test]
+fn probes_send_one_ping_for_each_period() {
+    let period = SECOND * 300;
+    let mut harness = Harness::server();
+    open_stream(&mut harness);
+    let probe = |harness: &mut Harness, after: Duration| {
+        harness.wait(after);
+        let is_alive = harness.connection.probe(harness.now, period);
+        harness.read_replies();
+        (is_alive, pings(harness))
+    };
+    assert_eq!(probe(&mut harness, period - SECOND), (true, 0));
+    assert_eq!(probe(&mut harness, SECOND), (true, 1));
+    assert_eq!(probe(&mut harness, SECOND), (true, 1));
+    harness.give(&frame(PING, 1, 0, &[0; 8])).unwrap();
+    assert_eq!(probe(&mut harness, period - SECOND), (true, 1));
+    assert_eq!(probe(&mut harness, SECOND), (true, 2));
+    assert_eq!(probe(&mut harness, period), (false, 2));
 }
 
 #[test]

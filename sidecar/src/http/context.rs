@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use super::metrics::Counters;
+use super::{message::GrpcStatus, metrics::Counters};
 use crate::{
     balance::Backend,
     net::{Passed, Stream, tls::Identity},
@@ -49,6 +49,9 @@ pub(super) struct RequestContext {
     pub(super) backend: RefCell<Option<Rc<dyn HasBackend>>>,
     pub(super) tries: Cell<u32>,
     pub(super) status: Cell<Option<u16>>,
+    pub(super) grpc_status: Cell<Option<GrpcStatus>>,
+    /// The request failed, and no backend can have processed it.
+    pub(super) is_unprocessed: Cell<bool>,
     pub(super) received: Cell<u64>,
     pub(super) sent: Cell<u64>,
     pub(super) cause: Cell<Option<&'static str>>,
@@ -79,6 +82,11 @@ impl Peer {
         Origin { address: self.address.map(|address| address.ip()), secure: self.secure }
     }
 
+    /// Returns the client's address for a log message.
+    pub(super) fn describe(&self) -> &str {
+        self.shown().unwrap_or("a Unix socket")
+    }
+
     pub(super) fn shown(&self) -> Option<&str> {
         self.address.map(|address| self.shown.get_or_init(|| address.to_string()).as_str())
     }
@@ -100,6 +108,8 @@ impl RequestContext {
         self.backend.take();
         self.tries.set(0);
         self.status.set(None);
+        self.grpc_status.set(None);
+        self.is_unprocessed.set(false);
         self.received.set(0);
         self.sent.set(0);
         self.cause.set(None);
@@ -114,6 +124,15 @@ impl RequestContext {
     /// A response has begun.
     pub(super) fn responded(&self, status: u16) {
         self.status.set(Some(status));
+    }
+
+    /// Returns the status by which the request counts as a success or a failure. For a gRPC call, that is the HTTP
+    /// equivalent of its `grpc-status`.
+    pub(super) fn effective_status(&self) -> Option<u16> {
+        match (self.status.get(), self.grpc_status.get()) {
+            (None | Some(200), Some(grpc_status)) => Some(grpc_status.http_status()),
+            (status, _) => status,
+        }
     }
 
     /// Bytes of the request's body so far, and of another part of the response's.

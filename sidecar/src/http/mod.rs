@@ -13,6 +13,7 @@ pub mod fuzzing;
 pub(crate) mod message;
 mod metrics;
 mod reply;
+mod retry;
 mod route;
 mod server;
 mod settings;

@@ -173,6 +173,14 @@ impl Socket {
         }
     }
 
+    /// This side's address; a Unix socket has none.
+    pub fn local_address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(stream) => stream.local_addr().ok(),
+            Self::Unix(_) => None,
+        }
+    }
+
     /// Whether the last write was accepted, and more can be written.
     pub fn is_writable(&self) -> bool {
         match self {

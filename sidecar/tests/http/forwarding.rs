@@ -191,7 +191,7 @@ async fn responses_to_pipelined_requests_come_in_order() {
 async fn a_head_that_is_too_large_is_refused() {
     let backend = Backend::named("a").await;
     let sidecar = Sidecar::start(&[backend.address]).await;
-    for header in ["x: 1\r\n".repeat(500), format!("x: {}\r\n", "1".repeat(100_000))] {
+    for header in ["x: 1\r\n".repeat(1024), format!("x: {}\r\n", "1".repeat(100_000))] {
         let mut client = sidecar.client().await;
         client.send(format!("GET / HTTP/1.1\r\nHost: a\r\n{header}\r\n")).await;
         assert_eq!(client.receive_head().await.status(), 431);

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use h2::Reason;
 use tokio::{
     io::AsyncWriteExt,
     net::TcpStream,
@@ -79,49 +78,18 @@ async fn a_client_that_has_gone_takes_all_its_requests_with_it() {
 }
 
 #[tokio::test]
-async fn requests_that_are_taken_back_without_end_close_the_connection() {
+async fn cancelled_requests_keep_the_connection_open() {
     let (client, sidecar, _backend) = without_response().await;
-    let attack = async {
-        for _ in 0..100_000 {
-            let Ok(mut sender) = client.sender.clone().ready().await else { return };
-            let Ok((response, _)) = sender.send_request(get("/"), true) else { return };
-            drop(response);
-            tokio::task::yield_now().await;
+    for _ in 0..20 {
+        let mut responses = Vec::new();
+        for _ in 0..50 {
+            responses.push(client.begin(get("/")).await);
         }
-        panic!("the connection stays open");
-    };
-    in_time("the end of it", attack).await;
-    let error = client.ended().await.unwrap_err();
-    // The reset of a connection with unread bytes may overtake what it says.
-    assert!(error.is_io() || error.reason() == Some(Reason::ENHANCE_YOUR_CALM), "{error}");
-    until("nothing is left", || sidecar.listener.requests() == 0 && sidecar.listener.idle()).await;
-}
-
-#[tokio::test]
-async fn nor_may_requests_be_taken_back_without_end_that_were_under_way() {
-    let (client, sidecar, _backend) = without_response().await;
-    until("the connection is there", || !sidecar.listener.idle()).await;
-    let attack = async {
-        for _ in 0..20 {
-            let mut responses = Vec::new();
-            for _ in 0..50 {
-                let Ok(mut sender) = client.sender.clone().ready().await else { return };
-                let Ok((response, _)) = sender.send_request(get("/"), true) else { return };
-                responses.push(response);
-            }
-            until("they are under way", || sidecar.listener.requests() == 50 || sidecar.listener.idle())
-                .await;
-            drop(responses);
-            until("they are taken back", || sidecar.listener.requests() == 0).await;
-            if sidecar.listener.idle() {
-                return;
-            }
-        }
-        panic!("the connection stays open");
-    };
-    in_time("the end of it", attack).await;
-    let error = client.ended().await.unwrap_err();
-    assert!(error.is_io() || error.reason() == Some(Reason::ENHANCE_YOUR_CALM), "{error}");
+        until("they are under way", || sidecar.listener.requests() == 50).await;
+        drop(responses);
+        until("they are cancelled", || sidecar.listener.requests() == 0).await;
+    }
+    assert_eq!(sidecar.listener.connections(), 1);
 }
 
 #[tokio::test]

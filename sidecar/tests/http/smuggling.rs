@@ -77,7 +77,7 @@ async fn extensions_and_trailers_without_bounds_never_end_at_the_backend() {
         assert_eq!(refused(&sidecar, format!("{CHUNKED}{body}{SMUGGLED}").as_bytes()).await, 400);
         drop(sidecar);
         let received = recorder.all().await;
-        assert!(received.len() < 40 * 1024 && !received.ends_with(b"\r\n\r\n"), "{}", received.len());
+        assert!(received.len() < 65 * 1024 && !received.ends_with(b"\r\n\r\n"), "{}", received.len());
     }
 }
 

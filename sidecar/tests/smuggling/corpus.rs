@@ -141,7 +141,7 @@ pub(crate) fn boundless() -> Vec<String> {
         format!("GET / HTTP/1.1\r\nHost: {long}\r\n\r\n"),
         format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: {}\r\n\r\n", "a=b; ".repeat(20_000)),
         format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "X: x\r\n".repeat(2_000)),
-        format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "Connection: x\r\n".repeat(128)),
+        format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "Connection: x\r\n".repeat(129)),
         format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: {}\r\n\r\n", "x,".repeat(40_000)),
         // Within all bounds of size; but each name would be compared with each field.
         format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: {}\r\n\r\n", "x,".repeat(129)),

@@ -27,7 +27,7 @@ pub(crate) const WHOLE: u8 = END_HEADERS | END_STREAM;
 pub(crate) const GET: &[u8] = b"\x82\x86\x84\x01\x01a";
 pub(crate) const OK: &[u8] = b"\x88";
 
-pub(crate) const BOTH: Settings = Settings { max_streams: 100, extended_connect: false };
+pub(crate) const BOTH: Settings = Settings::with_max_streams(100);
 
 pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
@@ -71,7 +71,11 @@ pub(crate) struct Harness {
 impl Harness {
     /// A server whose client has sent its preface and settings.
     pub(crate) fn server() -> Self {
-        let mut harness = Self::new(Connection::server(BOTH, Instant::now()));
+        Self::server_with(BOTH)
+    }
+
+    pub(crate) fn server_with(settings: Settings) -> Self {
+        let mut harness = Self::new(Connection::server(settings, Instant::now()));
         harness.give(&[&http2::PREFACE[..], &frame(SETTINGS, 0, 0, &[])].concat()).unwrap();
         harness.replies.clear();
         harness

@@ -35,6 +35,7 @@ use super::{
     context::{Origin, Peer},
     message::{ProxyClaims, RequestHead},
     reply::{OwnResponse, Refusal},
+    retry::RetryPolicy,
     route::{Matches, Routes, Routing},
     settings::Settings,
     sign::Signers,
@@ -154,6 +155,8 @@ pub struct Filters {
     public: Option<Matches>,
     caching: Option<Arc<Caching>>,
     signers: Option<Signers>,
+    /// For requests that match no route.
+    pub(super) retry: RetryPolicy,
     proxies: TrustedProxies,
     /// The routes, and the former ones for as long as the sites are not those of the new ones yet. The newest come first.
     routings: Vec<Arc<Routing>>,
@@ -198,6 +201,7 @@ impl Filters {
         let log = config.settings.access_log.as_ref();
         Ok(Self {
             signers,
+            retry: RetryPolicy::new(&config.settings.retries.policy, None),
             acme_challenge: services.acme_challenge.clone(),
             access: log.filter(|log| log.of.has_requests()).map(|log| Access::new(log, &services.lines)),
             checks: log.filter(|log| log.of.has_checks()).map(|log| Access::new(log, &services.lines)),

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 
-use super::{MAX_FIELDS, MAX_HEAD, MOST_SIGNED};
+use super::{MAX_FIELDS, MAX_HEAD, MAX_NAMED_FIELDS, MOST_SIGNED};
 
 /// A request that cannot be forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -11,7 +11,7 @@ pub(crate) enum BadRequest {
     Syntax(&'static str),
     #[error("a line of the request's head ends without a carriage return")]
     BareLineFeed,
-    #[error("the request's head is larger than {} KiB, or has or names more than {MAX_FIELDS} fields", MAX_HEAD / 1024)]
+    #[error("the request's head is larger than {} KiB, has more than {MAX_FIELDS} fields, or names more than {MAX_NAMED_FIELDS} in Connection", MAX_HEAD / 1024)]
     TooLarge,
     #[error("CONNECT is not supported: send requests to this address as if it were the backend")]
     Connect,

@@ -230,7 +230,11 @@ impl Chunks {
                 self.counts(MAX_TRAILERS)?;
                 Ok(State::TrailerValue)
             }
-            (State::TrailerEnd, b'\n') => Ok(State::Trailer),
+            (State::TrailerEnd, b'\n') => {
+                // The colon and the end of the line count too.
+                self.read += 3;
+                Ok(State::Trailer)
+            }
             (State::LastEnd, b'\n') => Ok(State::LastEnd),
             _ => Err(BadChunks),
         }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use http2::Name;
 
 use super::{
-    MAX_FIELDS,
+    MAX_NAMED_FIELDS,
     proxy_header::{KnownHeaders, ProxyHeader},
     summary::{Codings, Summary},
 };
@@ -17,7 +17,7 @@ pub(crate) struct Fields {
     fields: Vec<Field>,
     /// Which fields that a proxy must know are among them, so that none is looked for in vain.
     known: KnownHeaders,
-    /// What `Connection` names, apart from its own keywords: no more than [`MAX_FIELDS`], since each is compared with each field.
+    /// What `Connection` names, apart from its own keywords: no more than [`MAX_NAMED_FIELDS`], since each is compared with each field.
     named: Vec<Range<u32>>,
     /// `Connection` names fields, whether it may take them away or not.
     names_fields: bool,
@@ -164,7 +164,7 @@ impl Fields {
                         // It is of the connection anyway.
                         token if token.eq_ignore_ascii_case(b"te") => {}
                         token if is_protected(token) => self.names_fields = true,
-                        _ if self.named.len() == MAX_FIELDS => summary.names_too_many = true,
+                        _ if self.named.len() == MAX_NAMED_FIELDS => summary.names_too_many = true,
                         token => {
                             self.names_fields = true;
                             let start = position(token.as_ptr() as usize - self.text.as_ptr() as usize);

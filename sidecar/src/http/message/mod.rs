@@ -8,6 +8,7 @@ mod chunks;
 mod copied;
 mod fields;
 mod framing;
+mod grpc;
 mod names;
 #[cfg(any(test, fuzzing))]
 pub(super) mod oracle;
@@ -27,6 +28,7 @@ pub(crate) use bad_request::BadRequest;
 pub(crate) use chunks::{BadChunks, Chunks, Flaw, Part};
 pub(crate) use fields::Fields;
 pub(crate) use framing::Framing;
+pub(crate) use grpc::GrpcStatus;
 pub(crate) use names::ProxyClaims;
 pub(crate) use request::{About, Edits, Method, RequestHead};
 pub(crate) use response::{BadResponse, ResponseHead};
@@ -42,7 +44,13 @@ pub(crate) const MOST_SIGNED: usize = 4 << 20;
 const ADDED: usize = 128;
 
 /// Most header fields of a head.
-const MAX_FIELDS: usize = 128;
+const MAX_FIELDS: usize = http2::MAX_FIELDS;
+
+/// Fields that a head is first parsed with room for. Few heads have more.
+const USUAL_FIELDS: usize = 128;
+
+/// Most fields that `Connection` may name. Each is compared with every field of the head.
+const MAX_NAMED_FIELDS: usize = 128;
 
 /// HTTP's version, as far as it matters: 1.0 knows no chunks and closes unless a field says otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -5,7 +5,7 @@ use std::{cell::OnceCell, mem::MaybeUninit, ops::Range};
 use http2::Field;
 
 use super::{
-    ADDED, BadRequest, Framing, MAX_FIELDS, MAX_HEAD, Version,
+    ADDED, BadRequest, Framing, MAX_FIELDS, MAX_HEAD, USUAL_FIELDS, Version,
     fields::{Fields, Reading},
     framing::Ambiguous,
     lines,
@@ -75,6 +75,12 @@ pub(crate) struct RequestHead {
     pub(crate) continues: bool,
     /// It logs the connection in that it goes on, as NTLM and Negotiate do.
     pub(crate) connection_auth: bool,
+    /// It is a call of native gRPC, which needs HTTP/2. gRPC-Web does not.
+    pub(crate) is_grpc_call: bool,
+    /// It arrived over HTTP/2.
+    pub(super) is_http2: bool,
+    /// It has both a length and trailers, so HTTP/1.1 needs chunks in place of the length.
+    has_length_and_trailers: bool,
     /// The client takes trailers.
     trailers: bool,
     method_end: usize,
@@ -82,6 +88,9 @@ pub(crate) struct RequestHead {
     path: Range<usize>,
     /// Of a target that is a whole URL, as clients of proxies send it: it counts, and not the Host field.
     authority: Option<Range<usize>>,
+    /// An `:authority` that is not a host, such as the path of a Unix socket. Only HTTP/2 backends get it as it was sent.
+    /// `authority` has it percent-encoded, so that nothing else can mistake a part of it for a path.
+    raw_authority: Option<Range<usize>>,
     no_host: bool,
 }
 
@@ -131,7 +140,14 @@ impl Edits<'_> {
 impl RequestHead {
     /// Reads a head from the front of some bytes, and gives its length; none while it is incomplete.
     pub(crate) fn parse(&mut self, bytes: &[u8]) -> Result<Option<usize>, BadRequest> {
-        let mut headers = [const { MaybeUninit::uninit() }; MAX_FIELDS];
+        match self.parse_up_to::<USUAL_FIELDS>(bytes) {
+            Err(BadRequest::TooLarge) => self.parse_up_to::<MAX_FIELDS>(bytes),
+            parsed => parsed,
+        }
+    }
+
+    fn parse_up_to<const FIELDS: usize>(&mut self, bytes: &[u8]) -> Result<Option<usize>, BadRequest> {
+        let mut headers = [const { MaybeUninit::uninit() }; FIELDS];
         let mut request = httparse::Request::new(&mut []);
         let length = match request.parse_with_uninit_headers(bytes, &mut headers) {
             Ok(httparse::Status::Complete(length)) if length <= MAX_HEAD => length,
@@ -141,6 +157,7 @@ impl RequestHead {
         };
         let (method, target) = (request.method.unwrap_or_default(), request.path.unwrap_or_default());
         self.version = Version::of(request.version);
+        self.reset_origin(false);
         // Empty lines before a request are allowed; they are no part of it.
         let start = method.as_ptr() as usize - bytes.as_ptr() as usize;
         let head = &bytes[start..length];
@@ -163,11 +180,15 @@ impl RequestHead {
     ) -> Result<(), BadRequest> {
         let mut summary = Summary::default();
         self.version = Version::Http11;
+        self.reset_origin(true);
         self.fields.clear();
         self.method = Method::of(about.method);
         self.method_end = self.fields.add_part(about.method).end;
         self.path = self.fields.add_part(about.path);
         self.authority = about.authority.map(|authority| self.fields.add_part(authority));
+        if let Some(authority) = about.authority.filter(|authority| !is_host(authority)) {
+            self.raw_authority = self.authority.replace(self.fields.add_part(&encode_host(authority)));
+        }
         (self.framing, self.keep_alive, self.no_host) = (Framing::None, true, false);
         for field in fields {
             if self.fields.count() == MAX_FIELDS || self.fields.text().len() > MAX_HEAD {
@@ -205,7 +226,30 @@ impl RequestHead {
                 self.fields.add(Field::new(b"Transfer-Encoding", b"chunked"), &mut summary);
             }
         }
-        self.judge(&summary)
+        self.judge(&summary)?;
+        if self.raw_authority().is_some_and(|authority| !self.is_grpc_call && !authority.starts_with(b"/")) {
+            return Err(BadRequest::Host);
+        }
+        self.has_length_and_trailers = !about.ended
+            && self.framing != Framing::Chunked
+            && self.fields.get("trailer").is_some()
+            && !self.signature().covers(b"content-length");
+        if self.has_length_and_trailers {
+            self.framing = Framing::Chunked;
+        }
+        Ok(())
+    }
+
+    /// Clears the state that depends on the protocol in which the previous request arrived.
+    fn reset_origin(&mut self, is_http2: bool) {
+        self.is_http2 = is_http2;
+        self.is_grpc_call = false;
+        self.has_length_and_trailers = false;
+        self.raw_authority = None;
+    }
+
+    fn raw_authority(&self) -> Option<&[u8]> {
+        self.raw_authority.clone().map(|range| &self.fields.text()[range])
     }
 
     fn take_target(&mut self, range: Range<usize>) -> Result<(), BadRequest> {
@@ -250,7 +294,8 @@ impl RequestHead {
             // It is passed on as it was signed, and everything here that needs the host must see the same one.
             self.authority = None;
         }
-        if self.host().iter().any(|byte| ENDS_HOST[usize::from(*byte)]) {
+        // An authority that did not come as text is encoded already.
+        if !(self.is_http2 && self.authority.is_some() || is_host(self.host())) {
             return Err(BadRequest::Host);
         }
         self.framing = Framing::of_request(self.version, summary).map_err(|ambiguous| match ambiguous {
@@ -265,6 +310,8 @@ impl RequestHead {
         self.continues = !old && self.fields.lists(ProxyHeader::Expect, "100-continue");
         self.trailers = self.fields.lists(ProxyHeader::Te, "trailers");
         self.connection_auth = summary.connection_auth;
+        self.is_grpc_call =
+            self.method == Method::Other && self.fields.get("content-type").is_some_and(is_native_grpc);
         Ok(())
     }
 
@@ -308,6 +355,22 @@ impl RequestHead {
         host.map_or(named, str::as_bytes)
     }
 
+    /// Like [`Self::host_under`], for the `:authority` of an HTTP/2 backend.
+    pub(crate) fn authority_under<'a>(&'a self, edits: &Edits<'a>) -> &'a [u8] {
+        match self.raw_authority() {
+            Some(authority) if edits.host.is_none() => authority,
+            _ => self.host_under(edits),
+        }
+    }
+
+    /// Returns `true` if the request is useless without its upgrade, as for WebSocket. Some clients offer TLS (RFC 2817)
+    /// with every request, and are content without it.
+    pub(crate) fn needs_upgrade(&self) -> bool {
+        let is_tls =
+            |protocol: &[u8]| protocol.get(..4).is_some_and(|name| name.eq_ignore_ascii_case(b"TLS/"));
+        self.upgrade && !self.fields.known(ProxyHeader::Upgrade).all(is_tls)
+    }
+
     /// Calls `add` with each field for a backend that speaks HTTP/2, where the host is no field.
     pub(crate) fn each_field<'a>(&'a self, edits: Edits<'a>, mut add: impl FnMut(Field<'a>)) {
         let is_left = |known: ProxyHeader, name: &[u8]| {
@@ -346,7 +409,9 @@ impl RequestHead {
         }
         let leaves_any = edits.leaves_any();
         let is_left = |known: ProxyHeader, name: &[u8]| {
-            known == ProxyHeader::Host && written || leaves_any && edits.leaves(name)
+            known == ProxyHeader::Host && written
+                || self.has_length_and_trailers && known == ProxyHeader::ContentLength
+                || leaves_any && edits.leaves(name)
         };
         let stays = |known: ProxyHeader, name: &[u8]| match known {
             // It is written below, and says the same.
@@ -355,6 +420,9 @@ impl RequestHead {
             _ => covers(name),
         };
         self.fields.write_end_to_end(out, is_left, stays);
+        if self.has_length_and_trailers {
+            out.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
+        }
         out.extend_from_slice(edits.extra);
         out.extend_from_slice(edits.signed.unwrap_or_default());
         if self.trailers && !stays(ProxyHeader::Te, b"te") {
@@ -394,6 +462,26 @@ impl Fields {
             out.extend_from_slice(b"\r\n");
         }
     }
+}
+
+fn is_host(text: &[u8]) -> bool {
+    !text.iter().any(|byte| ENDS_HOST[usize::from(*byte)])
+}
+
+/// Percent-encodes the bytes that no host has.
+fn encode_host(text: &[u8]) -> Vec<u8> {
+    let mut encoded = Vec::with_capacity(text.len());
+    for byte in text {
+        match ENDS_HOST[usize::from(*byte)] {
+            true => encoded.extend_from_slice(percent_encoding::percent_encode_byte(*byte).as_bytes()),
+            false => encoded.push(*byte),
+        }
+    }
+    encoded
+}
+
+fn is_native_grpc(content_type: &[u8]) -> bool {
+    matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 
 pub(super) fn reason(error: httparse::Error) -> &'static str {

@@ -6,7 +6,7 @@ use http::StatusCode;
 use http2::{Field, Name};
 
 use super::{
-    ADDED, Framing, MAX_FIELDS, MAX_HEAD, Method, RequestHead, Version,
+    ADDED, Framing, MAX_FIELDS, MAX_HEAD, MAX_NAMED_FIELDS, Method, RequestHead, USUAL_FIELDS, Version,
     fields::{Fields, Reading},
     framing::Ambiguous,
     lines,
@@ -29,6 +29,8 @@ pub(crate) struct ResponseHead {
     reason: Range<usize>,
     /// The length that several fields repeat.
     repeated: Option<u64>,
+    /// It goes from HTTP/2 to HTTP/2, where a `content-length` stays valid although trailers may follow.
+    keeps_length: bool,
     /// Lines that are added on the way.
     added: Vec<u8>,
     /// Names of fields that do not go on, in any case.
@@ -40,7 +42,7 @@ pub(crate) struct ResponseHead {
 pub(crate) enum BadResponse {
     #[error("its response is not HTTP/1.1: {0}")]
     Syntax(&'static str),
-    #[error("the head of its response is larger than {} KiB, or has or names more than {MAX_FIELDS} fields", MAX_HEAD / 1024)]
+    #[error("the head of its response is larger than {} KiB, has more than {MAX_FIELDS} fields, or names more than {MAX_NAMED_FIELDS} in Connection", MAX_HEAD / 1024)]
     TooLarge,
     #[error("its response has Content-Lengths that contradict each other, or one that is no number")]
     Length,
@@ -57,7 +59,18 @@ impl ResponseHead {
         bytes: &[u8],
         request: &RequestHead,
     ) -> Result<Option<usize>, BadResponse> {
-        let mut headers = [const { MaybeUninit::uninit() }; MAX_FIELDS];
+        match self.parse_up_to::<USUAL_FIELDS>(bytes, request) {
+            Err(BadResponse::TooLarge) => self.parse_up_to::<MAX_FIELDS>(bytes, request),
+            parsed => parsed,
+        }
+    }
+
+    fn parse_up_to<const FIELDS: usize>(
+        &mut self,
+        bytes: &[u8],
+        request: &RequestHead,
+    ) -> Result<Option<usize>, BadResponse> {
+        let mut headers = [const { MaybeUninit::uninit() }; FIELDS];
         let mut response = httparse::Response::new(&mut []);
         let mut config = httparse::ParserConfig::default();
         config.allow_spaces_after_header_name_in_responses(true);
@@ -70,6 +83,7 @@ impl ResponseHead {
         };
         self.added.clear();
         self.removed.clear();
+        self.keeps_length = false;
         let version = Version::of(response.version);
         self.status = response.code.unwrap_or_default();
         if self.status < 100 {
@@ -111,8 +125,14 @@ impl ResponseHead {
             Lengths::None => Some(chunked),
             // What ends a call of gRPC comes in trailers, behind as many bytes as were announced.
             Lengths::One(_) if !ended && request.is_grpc() => Some(chunked),
+            // Trailers may follow. An HTTP/2 client gets them after a length too, unless no body is awaited at all.
+            Lengths::One(0) if !ended && request.is_http2 => Some(chunked),
+            Lengths::One(_) if !ended && !request.is_http2 && self.fields.get("trailer").is_some() => {
+                Some(chunked)
+            }
             _ => None,
         };
+        self.keeps_length = !ended && request.is_http2;
         if let Some(framing) = framing {
             self.fields.add(framing, &mut summary);
         }
@@ -184,7 +204,7 @@ impl ResponseHead {
     }
 
     fn has_no_length(&self) -> bool {
-        self.framing == Framing::Chunked || self.status == 204
+        self.framing == Framing::Chunked && !self.keeps_length || self.status == 204
     }
 
     /// The end of a gRPC call that has no body. Its client takes all fields for trailers.

@@ -1,9 +1,9 @@
 //! Fields that follow a body.
 
-use super::lines;
+use super::{MAX_HEAD, lines};
 
 /// All trailers together.
-pub(super) const MAX_TRAILERS: u32 = 16 * 1024;
+pub(super) const MAX_TRAILERS: u32 = MAX_HEAD as u32;
 
 /// Whole lines, without the empty one that ends them.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]

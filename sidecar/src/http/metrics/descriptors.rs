@@ -7,8 +7,16 @@ const BACKEND: &[&str] = &["listener", "site", "backend"];
 
 crds::metrics! {
     pub(in crate::http) REQUESTS: Counter = "sidecar_http_requests", &["listener", "site", "backend", "code"],
-        "Requests served by the backend, by class of the status code",
+        "Requests served by the backend, by class of the status code. A gRPC call counts when it ends, by the HTTP equivalent of its `grpc-status`",
         "First of all: the rate of requests, how they spread over backends, and the share of `5xx`";
+
+    pub(in crate::http) GRPC_CALLS: Counter = "sidecar_http_grpc_calls", &["listener", "site", "backend", "status"],
+        "gRPC calls that the backend responded to, by the name of their final status, such as `OK` or `NOT_FOUND`. A series appears with its first call",
+        "To see which errors are behind the `4xx` and `5xx` of a gRPC backend";
+
+    pub(in crate::http) GUARDS: Counter = "sidecar_http_guards", &["listener", "cause"],
+        "Times that a protective limit fired: `MaxStreams`, `ControlFrames`, `Resets`, `HeaderSize`, `HeaderTimeout`, `InterimResponses`, `UnsentBytes`, `BufferedBytes`, `PingTimeout`, `ProtocolError`, `RetryBudget`, `RetryBuffer`",
+        "When connections close or requests fail without a backend's error. A warning in the log names the peer, at most every 10 s for each cause";
 
     pub(in crate::http) OWN_RESPONSES: Counter = "sidecar_http_own_answers", &["listener", "code"],
         "Requests to which the sidecar itself responded, because no backend could serve them or they were refused, by class of the status code",

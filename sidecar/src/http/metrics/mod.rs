@@ -2,6 +2,7 @@
 //! and labelled when a scrape comes.
 
 pub(super) mod descriptors;
+mod guards;
 
 use std::{
     sync::{
@@ -13,7 +14,8 @@ use std::{
 
 use http::StatusCode;
 
-use super::reply::Cause;
+pub(super) use self::guards::{Guard, Guards};
+use super::{message::GrpcStatus, reply::Cause};
 use crate::telemetry::histogram::Histogram;
 
 /// What moments are counted from.
@@ -23,6 +25,7 @@ static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 #[derive(Debug, Default)]
 pub(in crate::http) struct Counters {
     pub(in crate::http) responses: [AtomicU64; 5],
+    pub(in crate::http) grpc_calls: [AtomicU64; GrpcStatus::COUNT],
     pub(in crate::http) retries: AtomicU64,
     pub(in crate::http) connect_failures: AtomicU64,
     pub(in crate::http) resumed: AtomicU64,
@@ -150,6 +153,11 @@ pub(in crate::http) struct Stats {
 impl Counters {
     pub(in crate::http) fn responded(&self, status: u16) {
         self.responses[class(status)].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(in crate::http) fn record_grpc_call(&self, status: GrpcStatus) {
+        self.responded(status.http_status());
+        self.grpc_calls[usize::from(status.number())].fetch_add(1, Ordering::Relaxed);
     }
 
     /// A response came to its end.

@@ -7,7 +7,7 @@ use std::{fmt::Write as _, io::Write as _};
 use http::StatusCode;
 
 pub(super) use self::refusal::{Cause, Refusal};
-use super::message::Trailers;
+use super::message::{GrpcStatus, Trailers};
 
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 pub(super) const HTML: &str = "text/html; charset=utf-8";
@@ -18,6 +18,11 @@ const RETRY_AFTER: u32 = 120;
 
 /// The content type of responses in gRPC's terms: 200, with what happened in `grpc-status`.
 pub(super) const GRPC: &str = "application/grpc";
+
+/// Marks an error response for a request that reached no backend, so that a sidecar in front may retry it whatever its
+/// method. The value is the client address of the connection. A sidecar believes only its own address, because an
+/// application may copy the header from another response after it has processed the request.
+pub(super) const UNPROCESSED: &str = "sidecar-unprocessed";
 
 /// A response that is not from a backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,12 +60,13 @@ impl OwnResponse {
     }
 }
 
-/// The end of a call that is cut off since its backend has gone: UNAVAILABLE, as its client would say without a sidecar.
-pub(super) fn cut_off() -> Trailers {
+/// Returns the trailers with which the sidecar ends a gRPC call.
+pub(super) fn grpc_trailers(status: GrpcStatus, message: &str) -> Trailers {
+    let mut lines = format!("grpc-status: {}\r\ngrpc-message: ", status.number()).into_bytes();
+    write_grpc_message(&mut lines, message);
+    lines.extend_from_slice(b"\r\n");
     let mut trailers = Trailers::default();
-    trailers.extend(
-        b"grpc-status: 14\r\ngrpc-message: the connection to the backend ended in the middle of the call\r\n",
-    );
+    trailers.extend(&lines);
     trailers
 }
 
@@ -75,7 +81,7 @@ pub(super) fn write(
     let bodiless = bodiless || *content_type == GRPC;
     // Writing to a Vec cannot fail.
     if *content_type == GRPC {
-        let code = grpc_code(*status);
+        let code = grpc_status(*status).number();
         let _ = write!(
             out,
             "HTTP/1.1 200 OK\r\nContent-Type: {GRPC}\r\nContent-Length: 0\r\ngrpc-status: {code}\r\n"
@@ -122,20 +128,20 @@ fn escape(text: &str, into: &mut String) {
 }
 
 /// The code of gRPC for a status, as its specification maps them.
-fn grpc_code(status: StatusCode) -> u32 {
+pub(super) fn grpc_status(status: StatusCode) -> GrpcStatus {
     match status {
-        StatusCode::BAD_REQUEST => 13,
-        StatusCode::UNAUTHORIZED => 16,
-        StatusCode::FORBIDDEN => 7,
-        StatusCode::NOT_FOUND => 12,
-        StatusCode::PAYLOAD_TOO_LARGE => 8,
+        StatusCode::BAD_REQUEST => GrpcStatus::INTERNAL,
+        StatusCode::UNAUTHORIZED => GrpcStatus::UNAUTHENTICATED,
+        StatusCode::FORBIDDEN => GrpcStatus::PERMISSION_DENIED,
+        StatusCode::NOT_FOUND => GrpcStatus::UNIMPLEMENTED,
+        StatusCode::PAYLOAD_TOO_LARGE => GrpcStatus::RESOURCE_EXHAUSTED,
         // Gateway API wants UNAVAILABLE also where a route names no backend.
         StatusCode::TOO_MANY_REQUESTS
         | StatusCode::INTERNAL_SERVER_ERROR
         | StatusCode::BAD_GATEWAY
         | StatusCode::SERVICE_UNAVAILABLE
-        | StatusCode::GATEWAY_TIMEOUT => 14,
-        _ => 2,
+        | StatusCode::GATEWAY_TIMEOUT => GrpcStatus::UNAVAILABLE,
+        _ => GrpcStatus::UNKNOWN,
     }
 }
 

@@ -38,6 +38,7 @@ pub(super) use self::{
 use super::{
     message::{Method, RequestHead},
     reply::{OwnResponse, Refusal},
+    retry::RetryPolicy,
     settings::Timeouts,
 };
 use crate::{balance::SiteId, problem::Problem};
@@ -72,6 +73,7 @@ pub(super) struct Route {
     host: Option<String>,
     path: Option<PathEdit>,
     timeouts: RouteTimeouts,
+    retry: RetryPolicy,
     mirrors: Box<[Mirror]>,
     /// Why a site of the route's is none, by its place among them.
     invalid: Vec<Option<String>>,
@@ -130,7 +132,8 @@ impl Routes {
             check(config, index, route, &mut problems);
             let counters = before.and_then(|before| before.counters(route));
             let invalid = route.backend_refs.iter().map(|backend| invalid(config, &backend.name)).collect();
-            Route::new(route, &format!("routes[{index}]"), invalid, counters, &mut problems)
+            let retry = RetryPolicy::new(&config.settings.retries.policy, route.retry.as_ref());
+            Route::new(route, &format!("routes[{index}]"), retry, invalid, counters, &mut problems)
         });
         let routes = routes.collect();
         if !problems.is_empty() {
@@ -237,6 +240,7 @@ impl Route {
     fn new(
         config: &HttpRoute,
         field: &str,
+        retry: RetryPolicy,
         invalid: Vec<Option<String>>,
         counters: Option<Arc<RouteCounters>>,
         problems: &mut Vec<Problem>,
@@ -264,6 +268,7 @@ impl Route {
             host: rewrite.and_then(|rewrite| Some(rewrite.hostname.as_ref()?.as_str().to_owned())),
             path: rewrite.and_then(|rewrite| PathEdit::new(rewrite.path.as_ref()?)),
             timeouts: config.timeouts.clone(),
+            retry,
             mirrors: config.mirrors().map(Mirror::new).collect(),
             invalid,
             counters: counters.unwrap_or_else(|| Arc::new(RouteCounters::new(config))),
@@ -279,12 +284,17 @@ impl Route {
         let RouteTimeouts { request, backend_request } = &self.timeouts;
         if let Some(total) = request {
             timeouts.total = Some(total.as_std()).filter(|total| !total.is_zero());
+            timeouts.is_route_total = true;
         }
         if let Some(limit) = backend_request.map(|limit| limit.as_std()) {
             timeouts.first_byte = if limit.is_zero() { NO_LIMIT } else { limit };
             (timeouts.blames_slow, timeouts.ends_slow) = (true, true);
         }
         timeouts
+    }
+
+    pub(super) fn retry(&self) -> &RetryPolicy {
+        &self.retry
     }
 
     pub(super) fn host(&self) -> Option<&str> {

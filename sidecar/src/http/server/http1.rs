@@ -1,6 +1,12 @@
 //! A client's connection in HTTP/1.1: one request after the other.
 
-use std::{future::poll_fn, pin::Pin, rc::Rc, task::Poll, time::Duration};
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    rc::Rc,
+    task::{Poll, ready},
+    time::Duration,
+};
 
 use super::{
     goodbye::{Delivery, Next},
@@ -9,6 +15,7 @@ use super::{
 use crate::{
     http::{
         message::{BadRequest, MAX_HEAD, RequestHead},
+        metrics::Guard,
         upstream::Client,
     },
     net::buffer::SMALL,
@@ -76,7 +83,7 @@ impl Client {
     }
 
     async fn serve_one(&mut self, worker: &Rc<HttpWorker>, scratch: &mut Scratch) -> Next {
-        let read = match self.read_head(&mut scratch.request).await {
+        let read = match self.read_head(worker, &mut scratch.request).await {
             Ok(true) => Ok(()),
             Ok(false) => {
                 tracing::debug!(listener = %worker.listener(), "the head of a request did not come to its end");
@@ -89,7 +96,7 @@ impl Client {
     }
 
     /// Reads a head that has begun. False when it does not come to its end.
-    async fn read_head(&mut self, head: &mut RequestHead) -> Result<bool, BadRequest> {
+    async fn read_head(&mut self, worker: &HttpWorker, head: &mut RequestHead) -> Result<bool, BadRequest> {
         if let Some(length) = head.parse(self.stream.input())? {
             self.stream.consume(length);
             return Ok(true);
@@ -102,7 +109,11 @@ impl Client {
                 match self.stream.poll_fill(context, SMALL, MAX_HEAD) {
                     Poll::Ready(Ok(1..)) => {}
                     Poll::Ready(_) => return Poll::Ready(Ok(false)),
-                    Poll::Pending => return self.alarm.poll(context).map(|()| Ok(false)),
+                    Poll::Pending => {
+                        ready!(self.alarm.poll(context));
+                        worker.upstream.guards().report(Guard::HeaderTimeout, self.context.peer.describe());
+                        return Poll::Ready(Ok(false));
+                    }
                 }
                 let input = self.stream.input();
                 if (input[seen..].contains(&b'\n') || input.len() >= MAX_HEAD)

@@ -6,17 +6,18 @@ use std::{
     cell::RefCell,
     future::poll_fn,
     rc::Rc,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use http2::{Connection, Settings};
+use http2::Connection;
 use tokio::{task::unconstrained, time::Instant};
 
 use super::{
     goodbye::{Delivery, LINGER, Next},
     http1::on_heap,
-    stream_slots::{self, StreamSlots},
+    stream_slots::StreamSlots,
     worker::HttpWorker,
 };
 use crate::http::{
@@ -29,10 +30,6 @@ use crate::http::{
 };
 
 pub(super) use http2::PREFACE;
-
-const SETTINGS: Settings = Settings { max_streams: 250, extended_connect: false };
-
-const _: () = assert!(SETTINGS.max_streams as usize <= stream_slots::MOST);
 
 /// A connection that was quiet for this time keeps nothing for its next request.
 const QUIET: Duration = Duration::from_secs(5);
@@ -73,7 +70,8 @@ pub(super) async fn serve(worker: &Rc<HttpWorker>, stream: &mut BufferedStream, 
     let now = Instant::now();
     let late = worker.is_draining();
     let patience = if late { FIRST_REQUEST } else { worker.settings().timeouts.idle };
-    let session = Session::new(Connection::server(SETTINGS, now.into_std()));
+    let protocol = Connection::server(worker.settings().client_http2, now.into_std());
+    let session = Session::new(protocol, Arc::clone(worker.upstream.guards()), peer.describe().to_owned());
     let mut connection = Http2Connection {
         worker,
         peer,
@@ -108,7 +106,7 @@ impl Http2Connection<'_> {
         }
         for _ in 0..MOST_ROUNDS {
             if self.broken {
-                let is_due = self.line.poll_until(context, now, self.due).is_ready();
+                let is_due = self.line.poll_until(context, self.due).is_ready();
                 let is_sent = self.line.poll_send(&self.session, context).is_ready();
                 return if is_due || is_sent { Poll::Ready(Next::GiveUp) } else { Poll::Pending };
             }
@@ -135,7 +133,7 @@ impl Http2Connection<'_> {
             let goes_on = received.is_ready() || has_served || has_room;
             if !goes_on && self.slots.sleep() {
                 let deadline = self.due.min(connection.deadline().into());
-                if self.line.poll_until(context, now, deadline).is_pending() {
+                if self.line.poll_until(context, deadline).is_pending() {
                     return Poll::Pending;
                 }
             }
@@ -149,7 +147,7 @@ impl Http2Connection<'_> {
         line.poll_receive(session, context, |request| {
             (*active, *late) = (true, false);
             let slot = request.slot();
-            slots.begin(slot, || {
+            slots.start(slot, || {
                 let inbound = Inbound::new(Rc::clone(session), slot);
                 Box::pin(serve_slot(Rc::clone(worker), inbound, Rc::clone(peer)))
             });
@@ -174,7 +172,8 @@ impl Http2Connection<'_> {
             return false;
         }
         // Nothing is kept for requests that may never come.
-        self.slots.trim(0);
+        self.slots.clear();
+        self.session.borrow_mut().trim();
         self.due = self.quiet_since + idle;
         if now >= self.due {
             self.leave();
@@ -194,7 +193,10 @@ impl Http2Connection<'_> {
     fn break_off(&mut self, now: Instant, error: &LineError) {
         if !std::mem::replace(&mut self.broken, true) {
             tracing::debug!(listener = %self.worker.listener(), %error, "a connection in HTTP/2 ended");
-            self.slots.trim(0);
+            if let LineError::Protocol(error) = error {
+                self.session.borrow().report(error);
+            }
+            self.slots.clear();
             self.due = now + LINGER;
         }
     }

@@ -18,7 +18,7 @@ use crate::{
     balance::{BackendList, Balancer, Checked, HealthChecks, RetryBudget, Rules, SiteInput, Watcher},
     http::{
         filters::Filters,
-        metrics::{Counters, WorkerCounters},
+        metrics::{Counters, Guards, WorkerCounters},
         route::Routes,
         settings::Settings,
     },
@@ -67,6 +67,7 @@ impl Listener {
             filters: filters.subscribe(),
             threads: workers.iter().map(|_| Arc::<WorkerCounters>::default()).collect(),
             handshakes: Arc::default(),
+            guards: Guards::new(Arc::clone(&name)),
         });
         metrics.add(&shown);
 
@@ -82,6 +83,7 @@ impl Listener {
                 budget: Arc::clone(&budget),
                 counters: Arc::clone(counters),
                 handshakes: Arc::clone(&shown.handshakes),
+                guards: Arc::clone(&shown.guards),
                 tls: Arc::clone(&tls),
                 settings: Arc::clone(&settings),
             };
@@ -162,3 +164,7 @@ fn watcher(listener: Arc<str>, filters: watch::Receiver<Arc<Filters>>) -> Watche
         }
     })
 }
+
+#[cfg(test)]
+#[path = "quiet_call_tests.rs"]
+mod quiet_call_tests;

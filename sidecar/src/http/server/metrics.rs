@@ -17,8 +17,10 @@ use crate::{
     http::{
         auth,
         filters::{Filters, sidekick_page},
+        message::GrpcStatus,
         metrics::{
-            CacheResult, Counters, FailedHandshakes, Handshake, MirrorResult, WorkerCounters, descriptors,
+            CacheResult, Counters, FailedHandshakes, Guard, Guards, Handshake, MirrorResult, WorkerCounters,
+            descriptors,
         },
         reply::Cause,
         route::Routes,
@@ -37,6 +39,7 @@ pub(in crate::http) struct ListenerMetrics {
     pub(in crate::http) filters: watch::Receiver<Arc<Filters>>,
     pub(in crate::http) threads: Vec<Arc<WorkerCounters>>,
     pub(in crate::http) handshakes: Arc<FailedHandshakes>,
+    pub(in crate::http) guards: Arc<Guards>,
 }
 
 impl ListenerMetrics {
@@ -123,7 +126,15 @@ fn encode_responses<'a>(
             (labels, Value::Count(responses.load(Ordering::Relaxed)))
         })
     });
-    encode(encoder, &descriptors::REQUESTS, series)
+    encode(encoder, &descriptors::REQUESTS, series)?;
+    let calls = backends.iter().flat_map(|(labels, backend)| {
+        GrpcStatus::all().zip(&backend.detail.grpc_calls).filter_map(move |(status, calls)| {
+            let count = Some(calls.load(Ordering::Relaxed)).filter(|count| *count > 0)?;
+            let labels: Labels<'_> = labels.iter().copied().chain([("status", status.name())]).collect();
+            Some((labels, Value::Count(count)))
+        })
+    });
+    encode(encoder, &descriptors::GRPC_CALLS, calls)
 }
 
 /// Responses of the sidecar itself.
@@ -150,6 +161,15 @@ fn encode_refusals(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<Listene
         })
     });
     encode(encoder, &descriptors::FAILED_HANDSHAKES, handshakes)?;
+    let guards = listeners.iter().flat_map(|listener| {
+        Guard::ALL.into_iter().map(|guard| {
+            (
+                [("listener", &*listener.name), ("cause", guard.name())],
+                Value::Count(listener.guards.count(guard)),
+            )
+        })
+    });
+    encode(encoder, &descriptors::GUARDS, guards)?;
     let filters: Vec<_> =
         listeners.iter().map(|listener| (listener, listener.filters.borrow().clone())).collect();
     let limited = filters.iter().flat_map(|(listener, filters)| {
@@ -246,6 +266,7 @@ pub(crate) fn groups() -> [Group; 4] {
                 &descriptors::OWN_RESPONSES,
                 &descriptors::REFUSED,
                 &descriptors::FAILED_HANDSHAKES,
+                &descriptors::GUARDS,
                 &descriptors::RATE_LIMITED,
                 &descriptors::ROUTED,
                 &descriptors::WITHDRAWN,
@@ -259,7 +280,10 @@ pub(crate) fn groups() -> [Group; 4] {
                 &descriptors::CACHE_BYTES,
             ],
         },
-        Group { title: "Backends", metrics: [&descriptors::REQUESTS].into_iter().chain(backends).collect() },
+        Group {
+            title: "Backends",
+            metrics: [&descriptors::REQUESTS, &descriptors::GRPC_CALLS].into_iter().chain(backends).collect(),
+        },
         Group { title: "Keys of tokens", metrics: auth::DESCRIPTORS.to_vec() },
         Group {
             title: "At `/.prometheus/metrics` of a listener that has sidekick's paths",

@@ -118,6 +118,7 @@ impl Copied {
             resumes: None,
             site: Some(self.site),
             once: true,
+            retry: &filters.retry,
             signers,
         };
         let sending = async {

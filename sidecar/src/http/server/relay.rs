@@ -5,8 +5,9 @@ use std::{
     io,
     rc::Rc,
     task::{Context, Poll, ready},
-    time::{Duration, Instant},
 };
+
+use http2::Reason;
 
 use super::{
     goodbye::Next,
@@ -16,9 +17,9 @@ use super::{
 use crate::{
     balance::Outcome,
     http::{
-        message::{Edits, Framing, RequestHead, ResponseHead},
+        message::{Edits, Framing, GrpcStatus, RequestHead, ResponseHead},
         reply::{self, Cause},
-        stream::{Pump, PumpError, Upload, UploadError},
+        stream::{BufferedStream, NextOutput, PeerReset, Pump, PumpError, Upload, UploadError},
         upstream::{Call, Client, Exchange, Progress, Resume, Resumed, forward},
     },
     net::buffer::LARGE,
@@ -42,7 +43,7 @@ pub(super) async fn relay(
     client.context.responded(response.status);
     if client.stream.transport.is_http2() && goes_on_login(request, response) {
         exchange.observe_end();
-        client.stream.transport.require_http1();
+        client.stream.transport.reset(Reason::HTTP_1_1_REQUIRED);
         return Next::Close;
     }
     let framing = response.framing.for_client(request.version);
@@ -68,9 +69,22 @@ pub(super) async fn relay(
     let received = receive(client, upload, &mut download, &mut exchange).await;
     exchange.count(upload, download.received());
     client.context.moved(upload.bytes(), download.received());
+    if exchange.is_grpc_call() {
+        let status = grpc_status(&received, response, &download);
+        exchange.end_call(status);
+        client.context.grpc_status.set(Some(status));
+    }
     match received {
         Ok(()) => {}
-        Err(PumpError::Sink(_)) => return Next::Gone,
+        Err(PumpError::Sink(_)) => {
+            exchange.connection.stream.transport.copy_reset(&client.stream.transport);
+            return Next::Gone;
+        }
+        Err(error) if request.is_grpc() && framing == Framing::Chunked => {
+            let is_last = close || private;
+            return Box::pin(fail_call(client, upload, &mut download, exchange, &error, is_last)).await;
+        }
+        Err(PumpError::ClientIdle(_)) => return Next::Gone,
         // Everything that arrived is passed to the client, and a reset shows it that the body may be incomplete.
         Err(error @ PumpError::Unframed) => {
             exchange.observe_end();
@@ -87,17 +101,13 @@ pub(super) async fn relay(
         }
         Err(error) => {
             broke_off(&exchange, &error);
-            if request.is_grpc() && error.is_lost_connection() && download.is_between_chunks() {
-                client.context.caused_by("BackendBroke");
-                if download.end_with(reply::cut_off(), &mut client.stream).is_err() {
-                    return Next::Gone;
-                }
-                return end(client, &mut download, upload.is_complete(), close || private).await;
-            }
             // On the heap as what is rare, so that every other request is smaller.
             let resumed = resume(worker, client, upload, &mut download, exchange, call, response);
             let Some(resumed) = Box::pin(resumed).await else {
                 client.context.caused_by("BackendBroke");
+                if let Some(PeerReset(reason)) = backend_reset(&error) {
+                    client.stream.transport.reset(reason);
+                }
                 return Next::Abort;
             };
             (exchange, download) = resumed;
@@ -111,6 +121,83 @@ pub(super) async fn relay(
     client.private = own.filter(|_| private);
     let close = close || private && client.private.is_none();
     end(client, &mut download, taken, close).await
+}
+
+/// Returns the status with which a gRPC call ends for its client.
+fn grpc_status(received: &Result<(), PumpError>, response: &ResponseHead, download: &Pump) -> GrpcStatus {
+    match received {
+        Ok(()) => {
+            // Trailers that pass from HTTP/1.1 to HTTP/1.1 are not parsed. Otherwise a missing status is an error.
+            let missing = if download.parses_trailers() { GrpcStatus::UNKNOWN } else { GrpcStatus::OK };
+            download.trailers().grpc_status().or_else(|| response.grpc_status()).unwrap_or(missing)
+        }
+        Err(error) => error_status(error),
+    }
+}
+
+fn error_status(error: &PumpError) -> GrpcStatus {
+    match (error, backend_reset(error)) {
+        (_, Some(PeerReset(reason))) => GrpcStatus::from_reset(reason),
+        (PumpError::Sink(_), _) => GrpcStatus::CANCELLED,
+        (PumpError::TooLarge(_), _) => GrpcStatus::RESOURCE_EXHAUSTED,
+        (PumpError::Overdue(_) | PumpError::ClientIdle(_) | PumpError::BackendIdle(_), _) => {
+            GrpcStatus::UNAVAILABLE
+        }
+        _ if error.is_lost_connection() => GrpcStatus::UNAVAILABLE,
+        _ => GrpcStatus::INTERNAL,
+    }
+}
+
+fn backend_reset(error: &PumpError) -> Option<PeerReset> {
+    match error {
+        PumpError::Source(error) => PeerReset::from_error(error),
+        _ => None,
+    }
+}
+
+/// Ends a gRPC call that failed after its response headers: with the backend's reset, or with a status that names the cause.
+async fn fail_call(
+    client: &mut Client,
+    upload: &Upload,
+    download: &mut Pump,
+    exchange: Exchange,
+    error: &PumpError,
+    close: bool,
+) -> Next {
+    let status = error_status(error);
+    let (cause, message) = match error {
+        PumpError::Overdue(_) => (Cause::TimedOut.name(), error.to_string()),
+        PumpError::ClientIdle(timeout) | PumpError::BackendIdle(timeout) => {
+            (Cause::TimedOut.name(), format!("the call was quiet for {timeout}"))
+        }
+        PumpError::TooLarge(_) => (Cause::BodyTooLarge.name(), error.to_string()),
+        _ => {
+            // gRPC servers cancel a call at the client's deadline, which is no failure of theirs.
+            if status != GrpcStatus::CANCELLED {
+                broke_off(&exchange, error);
+            }
+            let what = if error.is_lost_connection() {
+                "the connection to the backend ended"
+            } else {
+                "the backend failed"
+            };
+            ("BackendBroke", format!("{what} in the middle of the call: {error}"))
+        }
+    };
+    drop(exchange);
+    client.context.caused_by(cause);
+    let is_http2 = client.stream.transport.is_http2();
+    if let Some(PeerReset(reason)) = backend_reset(error).filter(|_| is_http2) {
+        client.stream.transport.reset(reason);
+        return Next::Abort;
+    }
+    if !is_http2 && !download.is_between_chunks() {
+        return Next::Abort;
+    }
+    if download.end_with(reply::grpc_trailers(status, &message), &mut client.stream).is_err() {
+        return Next::Gone;
+    }
+    end(client, download, upload.is_complete(), close).await
 }
 
 /// Brings a response to its end. `taken`: the request has come to its own.
@@ -148,25 +235,26 @@ async fn resume(
     broken: &Call<'_>,
     response: &mut ResponseHead,
 ) -> Option<(Exchange, Pump)> {
-    if failed.connection.private {
+    if failed.connection.private || download.awaits_trailers() {
         return None;
     }
-    let Call { request, edits, site, signers, .. } = *broken;
+    let Call { request, edits, site, retry, signers, .. } = *broken;
     let resume = Resume::of(request, response)?;
     let without: Vec<&str> = edits.without.iter().copied().chain(resume.replaced()).collect();
     let (mut received, mut last) = (download.moved(), failed.backend());
     let mut copy = download.take_copy();
+    let name = failed.to_string();
     drop(failed);
     // Without the cache, a backend would have been asked for all of it.
     let mut is_free = last.is_none();
     for _ in 0..MOST_RESUMES {
-        if !std::mem::take(&mut is_free) && !worker.upstream.budget.withdraw(Instant::now()) {
+        if !std::mem::take(&mut is_free) && !worker.upstream.withdraw_retry(&name) {
             return None;
         }
         let extra = [edits.extra, &resume.lines(received)].concat();
         let edits = Edits { without: &without, extra: &extra, ..edits };
         let resumes = Some(Resumed { after: last });
-        let call = Call { request, edits, resumes, site, once: false, signers };
+        let call = Call { request, edits, resumes, site, once: false, retry, signers };
         let mut exchange = forward(&worker.upstream, client, upload, &call, response).await.ok()?;
         exchange.responded(response.status);
         if !resume.is_continued_by(response, received) {
@@ -186,7 +274,13 @@ async fn resume(
         client.context.moved(upload.bytes(), rest.received());
         match ended {
             Ok(()) => return Some((exchange, rest)),
-            Err(PumpError::Sink(_) | PumpError::Overdue(_) | PumpError::TooLarge(_)) => return None,
+            Err(
+                PumpError::Sink(_)
+                | PumpError::ClientIdle(_)
+                | PumpError::Overdue(_)
+                | PumpError::TooLarge(_),
+            ) => return None,
+            Err(_) if rest.awaits_trailers() => return None,
             Err(error) => broke_off(&exchange, &error),
         }
         received += rest.moved();
@@ -250,23 +344,21 @@ async fn receive(
             // The backend may wait for the rest, which it must not take for whole.
             return Poll::Ready(Err(PumpError::TooLarge(most)));
         }
-        if client.poll_left(context, upload).is_ready() {
+        if client.poll_left(context, upload, download).is_ready() {
             return gone();
         }
         let moved = download.moved() + upload.bytes();
-        ready!(
-            client.poll_stalled(context, &mut progress, moved, || exchange.connection.stream.undelivered())
-        );
+        ready!(client.poll_stalled(context, &mut progress, moved, Some(&exchange.connection.stream)));
         if let Some(total) = client.overdue() {
             return Poll::Ready(Err(PumpError::Overdue(total)));
         }
-        let stalled = || stalled(client.timeouts.idle);
+        let idle = client.timeouts.expired_idle();
         // A client that neither reads nor sends is no fault of the backend.
         let client_stalls = download.waits_for(&client.stream) || !upload.is_complete();
         Poll::Ready(Err(if client_stalls {
-            PumpError::Sink(stalled())
+            PumpError::ClientIdle(idle)
         } else {
-            PumpError::Source(stalled())
+            PumpError::BackendIdle(idle)
         }))
     })
     .await
@@ -283,6 +375,9 @@ pub(super) async fn discard(
     let mut download = download.toward(Framing::UntilClose, &client.stream);
     let received = receive(client, upload, &mut download, &mut exchange).await;
     exchange.count(upload, download.received());
+    if exchange.is_grpc_call() {
+        exchange.end_call(grpc_status(&received, response, &download));
+    }
     if received.is_err() {
         return false;
     }
@@ -299,33 +394,30 @@ async fn send_rest(client: &mut Client, download: &mut Pump) -> io::Result<()> {
             return Poll::Ready(done);
         }
         client
-            .poll_stalled(context, &mut progress, download.moved(), || 0)
+            .poll_stalled(context, &mut progress, download.moved(), None)
             .map(|()| Err(io::ErrorKind::TimedOut.into()))
     })
     .await
 }
 
-fn stalled(limit: Duration) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("nothing moved for {limit:?}"))
-}
-
 impl Client {
     /// Ready when the client wants no more of the response.
-    fn poll_left(&mut self, context: &mut Context<'_>, upload: &Upload) -> Poll<()> {
+    fn poll_left(&mut self, context: &mut Context<'_>, upload: &Upload, download: &Pump) -> Poll<()> {
         if self.stream.is_framed() {
             return self.stream.transport.poll_taken_back(context);
         }
-        if upload.is_under_way() { Poll::Pending } else { self.poll_gone(context, true) }
+        let next = if download.is_between_chunks() { NextOutput::ChunkSize } else { NextOutput::Other };
+        if upload.is_under_way() { Poll::Pending } else { self.poll_gone(context, true, next) }
     }
 
-    /// Ready when nothing has moved for as long as it may, or when the request's whole time is over. `undelivered` is what the
-    /// kernel holds for the backend.
+    /// Ready when nothing has moved for as long as it may, or when the request's whole time is over. `backend` is `None`
+    /// once the response was received.
     fn poll_stalled(
         &mut self,
         context: &mut Context<'_>,
         progress: &mut Option<Progress>,
         moved: u64,
-        undelivered: impl Fn() -> usize,
+        backend: Option<&BufferedStream>,
     ) -> Poll<()> {
         loop {
             if progress.is_none() {
@@ -333,8 +425,10 @@ impl Client {
             }
             let progress = progress.get_or_insert_with(|| Progress::new(moved));
             ready!(self.alarm.poll(context));
-            let queued = || self.stream.undelivered() + undelivered();
-            if self.overdue().is_some() || !progress.has_moved(moved, queued) {
+            let queued = || self.stream.undelivered() + backend.map_or(0, BufferedStream::undelivered);
+            if self.overdue().is_some()
+                || !progress.has_moved(moved, queued) && !self.keeps_quiet_call(backend)
+            {
                 return Poll::Ready(());
             }
             self.alarm_after(self.timeouts.idle);

@@ -13,7 +13,8 @@ use super::{
 use crate::http::{
     cache,
     filters::{Filters, Passing, Response, Step, access_log::RequestLog},
-    message::{BadRequest, Edits, Method, RequestHead, Version},
+    message::{BadRequest, Edits, GrpcStatus, Method, RequestHead, Version},
+    metrics::Guard,
     reply::{self, OwnResponse, Refusal},
     route::{Destination, RequestView, Route, Routed},
     stream::Upload,
@@ -45,6 +46,9 @@ impl Client {
         bad: BadRequest,
     ) -> Next {
         tracing::debug!(listener = %worker.listener(), %bad, "a request was refused");
+        if bad == BadRequest::TooLarge {
+            worker.upstream.guards().report(Guard::HeaderSize, self.context.peer.describe());
+        }
         let filters = worker.filters();
         let _log = RequestLog::begin(&worker.state, &filters, &self.context, request);
         self.refuse(worker, request.unwrap_or(&RequestHead::default()), &bad.into(), true).await
@@ -54,6 +58,7 @@ impl Client {
         let Scratch { request, response, changes } = scratch;
         let (request, filters, settings) = (&*request, worker.filters(), worker.settings());
         self.timeouts = settings.timeouts;
+        self.timeouts.pings_quiet_calls &= request.is_grpc_call;
         self.cancels = settings.cancels;
         self.due = settings.timeouts.total.map(|total| Instant::now() + total);
         let mut log = RequestLog::begin(&worker.state, &filters, &self.context, Some(request));
@@ -123,6 +128,7 @@ impl Client {
             resumes: None,
             site: routed.site,
             once: false,
+            retry: routed.route.map_or(&filters.retry, Route::retry),
             signers: filters.signers(),
         };
         if let Some(route) = routed.route.filter(|route| !route.mirrors().is_empty()) {
@@ -150,6 +156,16 @@ impl Client {
                 relay::relay(worker, self, &mut upload, exchange, inflight, &call, response).await
             }
             Err(NoResponse::Gone) => Next::Gone,
+            Err(NoResponse::Reset(reason)) => {
+                self.context.caused_by("BackendBroke");
+                self.context.grpc_status.set(request.is_grpc_call.then(|| GrpcStatus::from_reset(reason)));
+                self.stream.transport.reset(reason);
+                // A route counts it like the 502 that an HTTP/1.1 client gets.
+                if !request.is_grpc_call {
+                    routed.responded(502);
+                }
+                Next::Abort
+            }
             Err(NoResponse::Refused(refusal)) => {
                 tracing::debug!(listener = %worker.listener(), %refusal, "responding instead of a backend");
                 drop(inflight);
@@ -159,7 +175,7 @@ impl Client {
                 self.refuse(worker, request, &refusal, close).await
             }
         };
-        if let Some(status) = self.context.status.get() {
+        if let Some(status) = self.context.effective_status() {
             routed.responded(status);
         }
         log.ends(matches!(next, Next::Gone));
@@ -209,6 +225,10 @@ impl Client {
         // Of a request that is none, nothing is known.
         if !matches!(refusal, Refusal::BadRequest(_)) && request.is_grpc() {
             response.content_type = reply::GRPC;
+            self.context.grpc_status.set(Some(reply::grpc_status(response.status)));
+        }
+        if let Some(client) = self.context.peer.shown().filter(|_| self.context.is_unprocessed.get()) {
+            response.fields.extend([reply::UNPROCESSED, ": ", client, "\r\n"]);
         }
         self.reply(worker, request, &response, unread).await
     }

@@ -1,139 +1,115 @@
-//! Futures that one task polls by itself, each in a slot: what wakes one of them marks its slot and wakes the task, which then polls
-//! those that are marked and no other.
+//! The futures that serve the streams of one connection. They run inside the connection's task, in the order in which
+//! they were woken, and waking one while that task is running does not schedule the task again.
 
 use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     task::{Context, Wake, Waker},
 };
 
-/// Slots of one task, four words of them.
-pub(super) const MOST: usize = 256;
+use futures::stream::{FuturesUnordered, StreamExt};
 
-/// Polled at once, before the task does something else.
-const MOST_POLLED: usize = 32;
-
+/// Serves the streams of one slot, one after the other, and never completes.
 pub(super) type StreamFuture = Pin<Box<dyn Future<Output = ()>>>;
 
 pub(super) struct StreamSlots {
-    slots: Vec<Option<(StreamFuture, Waker)>>,
-    marks: Arc<Marks>,
+    futures: FuturesUnordered<StreamFuture>,
+    /// Whether each slot has its future.
+    started: Vec<bool>,
+    signal: Arc<Signal>,
+    /// Wakes `signal`.
+    waker: Waker,
 }
 
 #[derive(Debug)]
-struct Marks {
-    slots: [AtomicU64; MOST / 64],
-    /// The task looks at the marks before it waits.
-    awake: AtomicBool,
+struct Signal {
+    /// A future needs to be polled.
+    is_woken: AtomicBool,
+    /// The task checks `is_woken` before it sleeps.
+    is_running: AtomicBool,
     task: Waker,
-}
-
-/// What wakes one slot.
-struct Mark {
-    slot: usize,
-    marks: Arc<Marks>,
 }
 
 impl StreamSlots {
     pub(super) fn new(context: &Context<'_>) -> Self {
-        Self { slots: Vec::new(), marks: Marks::new(context) }
+        let signal = Signal::new(context);
+        Self {
+            futures: FuturesUnordered::new(),
+            started: Vec::new(),
+            waker: Arc::clone(&signal).into(),
+            signal,
+        }
     }
 
-    /// Begins a turn of the task. What is woken until it [sleeps](Self::sleep) causes no wake-up.
+    /// Begins a turn of the task. Until it [sleeps](Self::sleep), waking a future does not wake the task.
     pub(super) fn wake(&mut self, context: &Context<'_>) {
-        if !self.marks.task.will_wake(context.waker()) {
-            self.marks = Marks::new(context);
-            for (slot, future) in self.slots.iter_mut().enumerate() {
-                let Some((_, waker)) = future else { continue };
-                *waker = Mark::waker(slot, &self.marks);
-                waker.wake_by_ref();
-            }
+        if !self.signal.task.will_wake(context.waker()) {
+            self.signal = Signal::new(context);
+            self.waker = Arc::clone(&self.signal).into();
         }
-        self.marks.awake.store(true, Ordering::SeqCst);
+        self.signal.is_running.store(true, Ordering::SeqCst);
     }
 
-    /// Ends the turn; false if something was woken since.
+    /// Ends the turn. Returns `false` if a future was woken since the last poll.
     pub(super) fn sleep(&mut self) -> bool {
-        self.marks.awake.store(false, Ordering::SeqCst);
-        self.marks.slots.iter().all(|slots| slots.load(Ordering::SeqCst) == 0)
+        self.signal.is_running.store(false, Ordering::SeqCst);
+        !self.signal.is_woken.load(Ordering::SeqCst)
     }
 
-    /// Has a slot polled, with a new future if it has none.
-    pub(super) fn begin(&mut self, slot: usize, future: impl FnOnce() -> StreamFuture) {
-        if self.slots.len() <= slot {
-            self.slots.resize_with(slot + 1, || None);
+    /// Creates the future of a slot, unless it has one. An existing one is woken by its session.
+    pub(super) fn start(&mut self, slot: usize, future: impl FnOnce() -> StreamFuture) {
+        if self.started.len() <= slot {
+            self.started.resize(slot + 1, false);
         }
-        let marks = &self.marks;
-        let (_, waker) = self.slots[slot].get_or_insert_with(|| (future(), Mark::waker(slot, marks)));
-        waker.wake_by_ref();
+        if !std::mem::replace(&mut self.started[slot], true) {
+            self.futures.push(future());
+            self.signal.is_woken.store(true, Ordering::SeqCst);
+        }
     }
 
-    /// Polls some of those that are marked; false if there was none.
+    /// Polls the futures that were woken. Returns `false` if there were none.
     pub(super) fn poll(&mut self) -> bool {
-        let mut polled = 0;
-        for (index, slots) in self.marks.slots.iter().enumerate() {
-            while polled < MOST_POLLED
-                && let marked = slots.load(Ordering::SeqCst)
-                && marked != 0
-            {
-                let bit = marked.trailing_zeros() as usize;
-                slots.fetch_and(!(1 << bit), Ordering::SeqCst);
-                polled += 1;
-                let Some(slot) = self.slots.get_mut(index * 64 + bit) else { continue };
-                let Some((future, waker)) = slot else { continue };
-                if future.as_mut().poll(&mut Context::from_waker(waker)).is_ready() {
-                    *slot = None;
-                }
-            }
+        let is_woken = self.signal.is_woken.swap(false, Ordering::SeqCst);
+        if is_woken {
+            // No future completes, so there is no result.
+            let _ = self.futures.poll_next_unpin(&mut Context::from_waker(&self.waker));
         }
-        polled > 0
+        is_woken
     }
 
-    /// Drops those above the first ones.
-    pub(super) fn trim(&mut self, first: usize) {
-        self.slots.truncate(first);
+    /// Drops all futures.
+    pub(super) fn clear(&mut self) {
+        self.futures.clear();
+        self.started = Vec::new();
     }
 }
 
-impl Marks {
+impl Signal {
     fn new(context: &Context<'_>) -> Arc<Self> {
         let task = context.waker().clone();
-        Arc::new(Self { slots: Default::default(), awake: AtomicBool::new(true), task })
+        Arc::new(Self { is_woken: AtomicBool::new(true), is_running: AtomicBool::new(true), task })
     }
 }
 
-impl Mark {
-    fn waker(slot: usize, marks: &Arc<Marks>) -> Waker {
-        Arc::new(Self { slot, marks: Arc::clone(marks) }).into()
-    }
-}
-
-impl Wake for Mark {
+impl Wake for Signal {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let Self { slot, marks } = &**self;
-        marks.slots[slot / 64].fetch_or(1 << (slot % 64), Ordering::SeqCst);
-        if !marks.awake.load(Ordering::SeqCst) {
-            marks.task.wake_by_ref();
+        self.is_woken.store(true, Ordering::SeqCst);
+        if !self.is_running.load(Ordering::SeqCst) {
+            self.task.wake_by_ref();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        cell::{Cell, RefCell},
-        future::poll_fn,
-        rc::Rc,
-        sync::atomic::AtomicUsize,
-        task::Poll,
-    };
+    use std::{cell::RefCell, future::poll_fn, rc::Rc, sync::atomic::AtomicUsize, task::Poll};
 
     use super::*;
 
@@ -147,43 +123,33 @@ mod tests {
     }
 
     #[test]
-    fn those_that_were_woken_are_polled_and_no_other() {
+    fn polls_woken_futures_in_order() {
         let counter = Arc::new(Counter::default());
         let task = Waker::from(Arc::clone(&counter));
         let context = Context::from_waker(&task);
         let mut slots = StreamSlots::new(&context);
-        let (polled, wakers) = (Rc::new(RefCell::new(Vec::new())), Rc::new(RefCell::new(Vec::new())));
-        let ends = Rc::new(Cell::new(false));
-        for slot in 0..MOST {
-            let (polled, wakers, ends) = (Rc::clone(&polled), Rc::clone(&wakers), Rc::clone(&ends));
+        let polled = Rc::new(RefCell::new(Vec::new()));
+        for slot in 0..1000 {
+            let polled = Rc::clone(&polled);
             let future = poll_fn(move |context| {
-                polled.borrow_mut().push(slot);
-                wakers.borrow_mut().push(context.waker().clone());
-                if ends.get() { Poll::Ready(()) } else { Poll::Pending }
+                polled.borrow_mut().push((slot, context.waker().clone()));
+                Poll::Pending
             });
-            slots.begin(slot, || Box::pin(future));
+            slots.start(slot, || Box::pin(future));
         }
-        let mut turns = 0;
-        while slots.poll() {
-            turns += 1;
-        }
-        assert_eq!((turns, polled.borrow().len()), (MOST / MOST_POLLED, MOST));
+        while slots.poll() {}
+        let first = polled.take();
+        assert_eq!(first.len(), 1000);
         assert!(slots.sleep());
-        assert_eq!(counter.0.load(Ordering::Relaxed), 0, "it was awake");
+        assert_eq!(counter.0.load(Ordering::Relaxed), 0, "the task was running");
 
-        polled.borrow_mut().clear();
-        ends.set(true);
-        for slot in [200, 3] {
-            wakers.borrow()[slot].wake_by_ref();
-        }
-        assert_eq!(counter.0.load(Ordering::Relaxed), 2);
+        first[900].1.wake_by_ref();
+        first[3].1.wake_by_ref();
+        assert_eq!(counter.0.load(Ordering::Relaxed), 1);
         slots.wake(&context);
         assert!(slots.poll() && !slots.poll());
-        assert_eq!(*polled.borrow(), [3, 200]);
-        wakers.borrow()[3].wake_by_ref();
-        assert!(!slots.sleep(), "something was woken since");
-        slots.wake(&context);
-        assert!(slots.poll() && slots.sleep());
-        assert_eq!(polled.borrow().len(), 2, "it has ended");
+        assert_eq!(polled.take().iter().map(|(slot, _)| *slot).collect::<Vec<_>>(), [900, 3]);
+        first[3].1.wake_by_ref();
+        assert!(!slots.sleep(), "a future was woken since the last poll");
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     http::{
         filters::{Changes, Filters, State},
         message::{RequestHead, ResponseHead},
-        metrics::{Counters, FailedHandshakes, WorkerCounters},
+        metrics::{Counters, FailedHandshakes, Guards, WorkerCounters},
         settings::Settings,
         stream::BufferedBytes,
         upstream::Upstream,
@@ -44,6 +44,7 @@ pub(super) struct WorkerInput {
     pub(super) budget: Arc<RetryBudget>,
     pub(super) counters: Arc<WorkerCounters>,
     pub(super) handshakes: Arc<FailedHandshakes>,
+    pub(super) guards: Arc<Guards>,
     pub(super) tls: Tls,
     pub(super) settings: Arc<ArcSwap<Settings>>,
 }
@@ -102,6 +103,8 @@ impl HttpWorker {
                 Arc::clone(&input.listener),
                 &input.incoming.passed,
                 Arc::clone(&input.budget),
+                Arc::clone(&input.guards),
+                Arc::clone(&input.settings),
             ),
             counters: Arc::clone(&input.counters),
             handshakes: Arc::clone(&input.handshakes),

@@ -41,6 +41,8 @@ pub(in crate::http) struct Output {
     sent: usize,
     /// TLS may hold back what it took.
     unflushed: bool,
+    /// The first byte of the next status line was written ahead of the rest.
+    has_begun_status_line: bool,
 }
 
 impl BufferedStream {
@@ -128,7 +130,16 @@ impl BufferedStream {
 
     /// So many bytes of the body are still to be written, if the bytes do not say so themselves.
     pub(in crate::http) fn ends_after(&mut self, count: usize) {
-        self.transport.ends_after(count as u64);
+        if let Some(body) = self.transport.http2_body() {
+            body.ends_after(count as u64);
+        }
+    }
+
+    /// Keeps an HTTP/2 stream open after the announced length of its body, because trailers may follow.
+    pub(in crate::http) fn defer_end(&mut self) {
+        if let Some(body) = self.transport.http2_body() {
+            body.defer_end();
+        }
     }
 
     /// Ends the body that was written, where its bytes do not.
@@ -152,6 +163,16 @@ impl BufferedStream {
         }
     }
 
+    /// Writes the first byte of the next response, which is the same for all.
+    pub(super) fn begin_status_line(&mut self) {
+        self.output.bytes.push(b'H');
+        self.output.has_begun_status_line = true;
+    }
+
+    pub(super) fn has_begun_status_line(&self) -> bool {
+        self.output.has_begun_status_line
+    }
+
     /// Begins the response to a client, or passes on an interim one.
     pub(in crate::http) fn write_response(
         &mut self,
@@ -163,7 +184,11 @@ impl BufferedStream {
         match &mut self.transport {
             Transport::Inbound(inbound) => inbound.respond(response),
             _ => {
+                let start = self.output.bytes.len();
                 response.write(self.output.bytes(), request, framing, close);
+                if std::mem::take(&mut self.output.has_begun_status_line) {
+                    self.output.bytes.remove(start);
+                }
                 Ok(())
             }
         }
@@ -172,7 +197,8 @@ impl BufferedStream {
     /// Writes a response of the sidecar itself, which is there as text.
     pub(in crate::http) fn write_text(&mut self, text: &[u8], request: &RequestHead) -> io::Result<()> {
         let Transport::Inbound(inbound) = &mut self.transport else {
-            self.output.bytes().extend_from_slice(text);
+            let start = usize::from(std::mem::take(&mut self.output.has_begun_status_line));
+            self.output.bytes().extend_from_slice(&text[start..]);
             return Ok(());
         };
         let mut response = ResponseHead::default();

@@ -1,16 +1,19 @@
 //! What a connection runs over: a socket, one stream after another of an HTTP/2 connection, a body from the cache, or the copy of a request.
 
 use std::{
+    cell::RefCell,
     io::{self, IoSlice},
+    net::SocketAddr,
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
 };
 
+use http2::{Reason, StreamId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{
-    http2::{Inbound, Outbound},
+    http2::{Body, Inbound, Outbound, Session},
     mirrored::MirroredBody,
     stored::StoredBody,
 };
@@ -52,10 +55,61 @@ impl Transport {
         matches!(self, Self::Inbound(_))
     }
 
-    /// Has the client of HTTP/2 ask again in HTTP/1.1.
-    pub(in crate::http) fn require_http1(&mut self) {
+    /// Resets the stream of an HTTP/2 client with this error code.
+    pub(in crate::http) fn reset(&mut self, reason: Reason) {
         if let Self::Inbound(inbound) = self {
-            inbound.require_http1();
+            inbound.reset(reason);
+        }
+    }
+
+    /// Returns the error code with which an HTTP/2 peer has reset the stream.
+    pub(in crate::http) fn peer_reset(&self) -> Option<Reason> {
+        self.http2_stream().and_then(|(session, stream)| session.borrow().peer_reset(stream))
+    }
+
+    /// If the client has reset its stream, makes this backend's stream end with the same error code.
+    pub(in crate::http) fn copy_reset(&mut self, client: &Self) {
+        if let (Self::Outbound(outbound), Some(reason)) = (self, client.peer_reset()) {
+            outbound.set_reset_reason(reason);
+        }
+    }
+
+    /// Returns `true` for an HTTP/2 peer that answers pings, of which it gets at most one in each `period`.
+    pub(in crate::http) fn answers_pings(&self, period: Duration) -> bool {
+        self.http2_stream().is_some_and(|(session, _)| session.borrow_mut().probe(period))
+    }
+
+    /// Returns `true` for a stream of HTTP/2, to a client or to a backend.
+    pub(super) fn is_http2_stream(&self) -> bool {
+        matches!(self, Self::Inbound(_) | Self::Outbound(_))
+    }
+
+    /// Returns `true` once an HTTP/2 peer has ended the stream and all of its data was read.
+    pub(super) fn is_drained(&self) -> bool {
+        self.http2_stream().is_some_and(|(session, stream)| session.borrow().is_drained(stream))
+    }
+
+    /// Ready when an HTTP/2 peer has ended a stream whose announced length was read.
+    pub(super) fn poll_stream_end(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.http2_stream() {
+            Some((session, stream)) => session.borrow_mut().poll_end(stream, context),
+            None => Poll::Ready(Ok(())),
+        }
+    }
+
+    fn http2_stream(&self) -> Option<(&RefCell<Session>, StreamId)> {
+        match self {
+            Self::Inbound(inbound) => inbound.stream(),
+            Self::Outbound(outbound) => outbound.sent_stream(),
+            Self::Socket(_) | Self::Stored(_) | Self::Mirrored(_) => None,
+        }
+    }
+
+    /// Returns this side's address of a connection to a backend.
+    pub(in crate::http) fn local_address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Outbound(outbound) => outbound.link().local_address(),
+            _ => self.socket()?.socket().local_address(),
         }
     }
 
@@ -72,12 +126,12 @@ impl Transport {
         }
     }
 
-    /// So many bytes of the body that is written are still to come.
-    pub(super) fn ends_after(&mut self, count: u64) {
+    /// Returns the body that is being written to an HTTP/2 stream.
+    pub(super) fn http2_body(&mut self) -> Option<&mut Body> {
         match self {
-            Self::Inbound(inbound) => inbound.ends_after(count),
-            Self::Outbound(outbound) => outbound.ends_after(count),
-            Self::Socket(_) | Self::Stored(_) | Self::Mirrored(_) => {}
+            Self::Inbound(inbound) => inbound.body(),
+            Self::Outbound(outbound) => Some(outbound.body()),
+            Self::Socket(_) | Self::Stored(_) | Self::Mirrored(_) => None,
         }
     }
 
@@ -121,14 +175,6 @@ impl Transport {
     pub(in crate::http) fn as_outbound(&self) -> Option<&Outbound> {
         match self {
             Self::Outbound(outbound) => Some(outbound),
-            Self::Socket(_) | Self::Inbound(_) | Self::Stored(_) | Self::Mirrored(_) => None,
-        }
-    }
-
-    /// What a backend that did not process the request has of its body; none if that is more than is kept.
-    pub(in crate::http) fn take_sent(&mut self) -> Option<Vec<u8>> {
-        match self {
-            Self::Outbound(outbound) => outbound.take_sent(),
             Self::Socket(_) | Self::Inbound(_) | Self::Stored(_) | Self::Mirrored(_) => None,
         }
     }

@@ -32,8 +32,6 @@ impl From<PumpError> for UploadError {
 pub(in crate::http) struct Upload {
     framing: Framing,
     pump: Pump,
-    /// What a backend had of it that did not process the request. It goes first in the next try; none if it was not kept.
-    returned: Option<Vec<u8>>,
     /// Waits until the backend wants it.
     gated: bool,
     /// The whole body has been sent.
@@ -49,7 +47,7 @@ impl Upload {
         let complete = framing == Framing::None;
         let gated = request.continues && !complete;
         let pump = Pump::new(framing, client).keeping().up_to(most);
-        Self { framing, pump, returned: Some(Vec::new()), gated, complete, refused: false }
+        Self { framing, pump, gated, complete, refused: false }
     }
 
     /// Has a second receiver get all of it, before the first try.
@@ -62,14 +60,18 @@ impl Upload {
         self.refused = false;
         self.complete = self.framing == Framing::None;
         if !self.complete {
-            let returned = self.returned.replace(Vec::new()).unwrap_or_default();
-            self.pump.aim_again(self.framing, backend, returned);
+            self.pump.restart(self.framing, backend);
         }
     }
 
     /// All of it is there for another try.
     pub(in crate::http) fn is_whole(&self) -> bool {
-        self.returned.is_some()
+        self.framing == Framing::None || self.pump.can_rewind()
+    }
+
+    /// Frees the bytes that were retained for a retry.
+    pub(in crate::http) fn commit(&mut self) {
+        self.pump.commit();
     }
 
     /// The whole body has been sent.
@@ -84,9 +86,6 @@ impl Upload {
         client: &mut BufferedStream,
         most: usize,
     ) -> Poll<Result<&[u8], UploadError>> {
-        if let Some(returned) = self.returned.as_mut().map(std::mem::take) {
-            self.pump.take_back(returned);
-        }
         self.pump.poll_gather(context, client, most).map_err(UploadError::from)
     }
 
@@ -112,11 +111,6 @@ impl Upload {
     /// The client got a 100 and sends the body.
     pub(in crate::http) fn open_gate(&mut self) {
         self.gated = false;
-    }
-
-    /// What a backend had of it that did not process the request; none if it was not kept.
-    pub(in crate::http) fn returned(&mut self, sent: Option<Vec<u8>>) {
-        self.returned = sent;
     }
 
     /// It reads from the client, and no one else may.

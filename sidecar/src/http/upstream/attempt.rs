@@ -11,9 +11,9 @@ use std::{
 use super::{client::Client, slow_response::SlowResponse};
 use crate::{
     http::{
-        message::{BadRequest, Framing, MAX_HEAD, RequestHead, ResponseHead, Version},
-        settings::Timeouts,
-        stream::{BufferedStream, Transport, Unsent, Upload, UploadError},
+        message::{BadRequest, BadResponse, Framing, MAX_HEAD, RequestHead, ResponseHead, Version},
+        settings::{ExpiredTimeout, Timeouts},
+        stream::{BufferedStream, NextOutput, PeerReset, Transport, Unsent, Upload, UploadError},
     },
     net::buffer::SMALL,
 };
@@ -33,11 +33,17 @@ pub(in crate::http) enum Failure {
     Unprocessed(Unsent),
     /// The request may have reached the backend.
     Broken(String),
+    /// The backend has reset the stream, and may have processed the request.
+    Reset(PeerReset),
+    /// The response headers exceed the size limit.
+    HeaderSize,
     /// The backend sends interim responses without a pause, as it would again.
     Flooded,
     /// Given up after this time, since the request may, and is going to, be sent elsewhere.
-    Slow(Duration),
-    TimedOut(Duration),
+    Slow(ExpiredTimeout),
+    TimedOut(ExpiredTimeout),
+    /// A gRPC call timed out while the backend waited for more messages, which is no fault of the backend.
+    QuietCall(ExpiredTimeout),
     /// The client has gone.
     Gone,
     /// The client's body cannot be read to its end.
@@ -98,7 +104,7 @@ impl Interims {
 
 /// What the alarm is set for.
 enum Stage {
-    Filters,
+    AwaitingContinue,
     FirstByte,
     Response(Progress),
 }
@@ -116,14 +122,14 @@ pub(in crate::http) struct Attempt<'a> {
 
 impl Attempt<'_> {
     /// Sends what is in the backend's output, and the body, and waits for the response's head. `when_slow` is called
-    /// when that takes long, with the time since when it does.
+    /// when that takes long, with the time since when it does, and whether the body can be sent again.
     pub(in crate::http) async fn run(
         mut self,
-        mut when_slow: impl FnMut(Instant) -> SlowResponse,
+        mut when_slow: impl FnMut(Instant, bool) -> SlowResponse,
     ) -> Result<(), Failure> {
         self.upload.begin(self.backend);
         let before = self.backend.written();
-        let mut stage = if self.upload.is_gated() { Stage::Filters } else { Stage::FirstByte };
+        let mut stage = if self.upload.is_gated() { Stage::AwaitingContinue } else { Stage::FirstByte };
         let Timeouts { first_byte, blames_slow, idle, .. } = self.client.timeouts;
         self.client.alarm_after(if self.upload.is_gated() { CONTINUE } else { first_byte });
         let mut interims = Interims::default();
@@ -144,9 +150,9 @@ impl Attempt<'_> {
                         // The backend is at work: its time begins again, unless only the time decides.
                         overdue_since = None;
                         match stage {
-                            Stage::Filters if self.upload.is_gated() => {}
+                            Stage::AwaitingContinue if self.upload.is_gated() => {}
                             Stage::FirstByte if blames_slow => {}
-                            Stage::Filters | Stage::FirstByte => {
+                            Stage::AwaitingContinue | Stage::FirstByte => {
                                 stage = Stage::FirstByte;
                                 self.client.alarm_after(first_byte);
                             }
@@ -168,7 +174,7 @@ impl Attempt<'_> {
                     return Poll::Ready(Err(self.timed_out(total)));
                 }
                 match stage {
-                    Stage::Filters => {
+                    Stage::AwaitingContinue => {
                         self.upload.open_gate();
                         if self.send_continue().is_err() {
                             return Poll::Ready(Err(Failure::Gone));
@@ -176,23 +182,36 @@ impl Attempt<'_> {
                         stage = Stage::FirstByte;
                         self.client.alarm_after(first_byte);
                     }
-                    Stage::FirstByte => match when_slow(self.client.alarm.deadline()) {
-                        SlowResponse::Over => return Poll::Ready(Err(Failure::Slow(first_byte))),
+                    Stage::FirstByte => match when_slow(self.client.alarm.deadline(), self.upload.is_whole())
+                    {
+                        SlowResponse::Over => {
+                            return Poll::Ready(Err(Failure::Slow(
+                                self.client.timeouts.expired_first_byte(),
+                            )));
+                        }
                         SlowResponse::For(time) => {
-                            if overdue_since.get_or_insert_with(Instant::now).elapsed() >= idle {
-                                return Poll::Ready(Err(self.timed_out(idle)));
+                            if overdue_since.get_or_insert_with(Instant::now).elapsed() >= idle
+                                && !self.client.keeps_quiet_call(Some(self.backend))
+                            {
+                                return Poll::Ready(Err(self.timed_out(self.client.timeouts.expired_idle())));
                             }
                             self.client.alarm_after(time.min(idle));
                         }
-                        SlowResponse::TimedOut => return Poll::Ready(Err(self.timed_out(first_byte))),
+                        SlowResponse::TimedOut => {
+                            return Poll::Ready(Err(
+                                self.timed_out(self.client.timeouts.expired_first_byte())
+                            ));
+                        }
                         SlowResponse::Unbounded => {
                             stage = Stage::Response(Progress::new(self.upload.bytes()));
                             self.client.alarm_after(idle);
                         }
                     },
                     Stage::Response(ref mut progress) => {
-                        if !progress.has_moved(self.upload.bytes(), || self.backend.undelivered()) {
-                            return Poll::Ready(Err(self.timed_out(idle)));
+                        if !progress.has_moved(self.upload.bytes(), || self.backend.undelivered())
+                            && !self.client.keeps_quiet_call(Some(self.backend))
+                        {
+                            return Poll::Ready(Err(self.timed_out(self.client.timeouts.expired_idle())));
                         }
                         self.client.alarm_after(idle);
                     }
@@ -205,20 +224,20 @@ impl Attempt<'_> {
             Err(Failure::Broken(_)) if !self.backend.is_framed() && self.backend.written() == before => {
                 Err(Failure::Unsent)
             }
-            Err(Failure::Unprocessed(_)) => {
-                self.upload.returned(self.backend.transport.take_sent());
-                result
+            Err(Failure::Gone | Failure::Body(_)) if self.client.stream.transport.peer_reset().is_some() => {
+                self.backend.transport.copy_reset(&self.client.stream.transport);
+                Err(Failure::Gone)
             }
             result => result,
         }
     }
 
     /// A client that does not send the rest of its body is no fault of the backend.
-    fn timed_out(&self, limit: Duration) -> Failure {
-        if self.upload.waits_for_client(self.backend) {
-            Failure::Body(BadRequest::Stalled)
-        } else {
-            Failure::TimedOut(limit)
+    fn timed_out(&self, timeout: ExpiredTimeout) -> Failure {
+        match (self.upload.waits_for_client(self.backend), self.request.is_grpc_call) {
+            (true, true) => Failure::QuietCall(timeout),
+            (true, false) => Failure::Body(BadRequest::Stalled),
+            (false, _) => Failure::TimedOut(timeout),
         }
     }
 
@@ -236,6 +255,7 @@ impl Attempt<'_> {
                         return Poll::Ready(Ok(()));
                     }
                     Ok(None) => {}
+                    Err(BadResponse::TooLarge) => return Poll::Ready(Err(Failure::HeaderSize)),
                     Err(bad) => return broken(bad.to_string()),
                 }
             }
@@ -275,7 +295,8 @@ impl Attempt<'_> {
             // Of the body no more is read than the backend takes, which would not show it.
             return stream.transport.poll_taken_back(context);
         }
-        self.client.poll_gone(context, self.upload.is_complete())
+        let next = if self.passes_interim { NextOutput::StatusLine } else { NextOutput::Other };
+        self.client.poll_gone(context, self.upload.is_complete(), next)
     }
 }
 
@@ -285,7 +306,7 @@ fn failure(error: &io::Error) -> Failure {
         Some(Unsent::Closed) => Failure::Unsent,
         Some(Unsent::Unfit) => Failure::Body(BadRequest::NotHttp2),
         Some(why) => Failure::Unprocessed(why),
-        None => Failure::Broken(describe(error)),
+        None => PeerReset::from_error(error).map_or_else(|| Failure::Broken(describe(error)), Failure::Reset),
     }
 }
 

@@ -14,8 +14,8 @@ use crate::{
     http::{
         context::RequestContext,
         message::{BadRequest, Framing, RequestHead},
-        settings::Timeouts,
-        stream::{BufferedStream, Transport},
+        settings::{ExpiredTimeout, Timeouts},
+        stream::{BufferedStream, HalfCloseProbe, NextOutput, Transport},
     },
     net::{Alarm, Slot, buffer::SMALL},
 };
@@ -35,6 +35,8 @@ pub(in crate::http) struct Client {
     responding: bool,
     /// It has ended its sending side.
     pub(in crate::http) ended: bool,
+    /// Finds out whether it has disconnected instead.
+    half_close: Option<Box<HalfCloseProbe>>,
     /// Its request is broken off then.
     pub(in crate::http) cancels: bool,
     /// The connection to a backend that it has logged in on.
@@ -59,6 +61,7 @@ impl Client {
             due: None,
             responding: false,
             ended: false,
+            half_close: None,
             cancels: false,
             private: None,
             context,
@@ -98,9 +101,16 @@ impl Client {
         self.alarm.set(self.due.map_or(deadline, |due| due.min(deadline)));
     }
 
-    /// The time that the request had, if it is over.
-    pub(in crate::http) fn overdue(&self) -> Option<Duration> {
-        self.timeouts.total.filter(|_| self.due.is_some_and(|due| due <= Instant::now()))
+    /// Returns the total timeout if it has expired.
+    pub(in crate::http) fn overdue(&self) -> Option<ExpiredTimeout> {
+        self.due.filter(|due| *due <= Instant::now()).and_then(|_| self.timeouts.expired_total())
+    }
+
+    /// Returns `true` if a request on which nothing has moved for the idle timeout stays open: it is a gRPC call, the
+    /// timeout is the default, and both peers answer pings. `backend` is `None` once the response was received.
+    pub(in crate::http) fn keeps_quiet_call(&self, backend: Option<&BufferedStream>) -> bool {
+        let answers = |peer: &BufferedStream| peer.transport.answers_pings(self.timeouts.idle);
+        self.timeouts.pings_quiet_calls && answers(&self.stream) && backend.is_none_or(answers)
     }
 
     /// `None` if the request's time is over before that.
@@ -117,18 +127,24 @@ impl Client {
 
     /// Ready when the client has gone, which has nothing more to send for its request. One that `may_end` what it sends is only gone then if
     /// that cancels its request.
-    pub(in crate::http) fn poll_gone(&mut self, context: &mut Context<'_>, may_end: bool) -> Poll<()> {
-        if self.ended {
+    pub(in crate::http) fn poll_gone(
+        &mut self,
+        context: &mut Context<'_>,
+        may_end: bool,
+        next: NextOutput,
+    ) -> Poll<()> {
+        if !self.ended {
+            // It has no further request, and may well wait for its response.
+            self.ended = ready!(self.stream.poll_end(context)).is_ok() && may_end && !self.cancels;
+            if !self.ended {
+                return Poll::Ready(());
+            }
+        }
+        if self.stream.is_framed() {
             return Poll::Pending;
         }
-        match ready!(self.stream.poll_end(context)) {
-            // It has no further request, and may well wait for its response.
-            Ok(()) if may_end && !self.cancels => {
-                self.ended = true;
-                Poll::Pending
-            }
-            _ => Poll::Ready(()),
-        }
+        let probe = self.half_close.get_or_insert_with(|| HalfCloseProbe::new(&self.stream));
+        probe.poll_disconnected(context, &mut self.stream, next)
     }
 
     /// Waits a moment for the beginning of a body, so that it can be looked at.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use super::{
+    grpc_call::{ClientDeadline, GrpcCall},
     pool::{Connection, Pool},
     private::Private,
 };
@@ -15,7 +16,7 @@ use crate::{
     balance::{Busy, Outcome},
     cache::Reading,
     http::{
-        message::ResponseHead,
+        message::{GrpcStatus, ResponseHead},
         metrics::{CacheCounters, Counters},
         stream::{BodyCopy, BufferedStream, Transport, Upload},
     },
@@ -43,6 +44,8 @@ pub(in crate::http) struct SelectedBackend {
     /// The outcome of the try if its response is complete, and the time that the head took.
     pub(in crate::http) outcome: Outcome,
     pub(in crate::http) latency: Duration,
+    /// Set if the response is that of a gRPC call.
+    pub(in crate::http) call: Option<(GrpcCall, ClientDeadline)>,
 }
 
 impl Exchange {
@@ -78,8 +81,24 @@ impl Exchange {
         }
     }
 
+    /// Returns `true` if the response is that of a gRPC call, whose result [`Exchange::end_call`] records.
+    pub(in crate::http) fn is_grpc_call(&self) -> bool {
+        self.selected().is_some_and(|selected| selected.call.is_some())
+    }
+
+    /// Records the status of a gRPC call, which replaces the HTTP status in the backend's metrics and outcome.
+    pub(in crate::http) fn end_call(&mut self, status: GrpcStatus) {
+        if let Source::Backend(selected) = &mut self.source
+            && let Some((call, deadline)) = &mut selected.call
+        {
+            call.set_status(status);
+            selected.outcome = deadline.outcome(status);
+        }
+    }
+
+    /// Counts the response, unless it is that of a gRPC call.
     pub(in crate::http) fn responded(&self, status: u16) {
-        if let Some(selected) = self.selected() {
+        if let Some(selected) = self.selected().filter(|selected| selected.call.is_none()) {
             selected.busy.backend().detail.responded(status);
         }
     }

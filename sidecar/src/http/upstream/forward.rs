@@ -1,48 +1,52 @@
 //! The forward step: request -> pick -> try, again elsewhere where that is safe -> the head of a response. Knows no
 //! protocol loop.
 //!
-//! What was not sent, or not processed as the backend reports, may go again whatever it is. What may have been
-//! processed goes again only if it is safe and has no body, nothing of a response was passed on, and the budget allows
-//! it.
+//! A request that was never sent, or that the backend reports as unprocessed, can always be retried. Any other is retried
+//! only if the retry policy and the budget allow it, and no part of a response has been passed on.
 
+mod connect;
 mod refusing;
+mod retry;
 mod signing;
 
 use std::{
-    io,
     rc::Rc,
     time::{Duration, Instant},
 };
 
 use crds::config::Protocol;
+use http2::Reason;
 
-use self::signing::Signature;
+use self::{retry::ClassifiedResponse, signing::Signature};
 use super::{
     Upstream,
     attempt::{Attempt, Failure},
     client::Client,
     exchange::{Exchange, SelectedBackend},
-    pool::{Connection, NoConnection, Pool},
+    grpc_call::{ClientDeadline, GrpcCall},
+    pool::{Connection, Pool},
     private::Private,
     response_class::{LOOKED_AT, ResponseClass},
     slow_response::{SlowResponse, SlowResponsePolicy},
     tries::Tries,
 };
 use crate::{
-    balance::{Backend, PickHint, Picked, SiteId, hash},
+    balance::{Backend, Busy, PickHint, Picked, SiteId, hash},
     http::{
-        message::{BadRequest, Edits, RequestHead, ResponseHead},
-        metrics::Counters,
+        message::{BadRequest, BadResponse, Edits, GrpcStatus, RequestHead, ResponseHead},
+        metrics::{Counters, Guard},
         reply::Refusal,
-        settings::Timeouts,
+        retry::RetryPolicy,
         sign::Signers,
-        stream::{BufferedStream, Unsent, Upload},
+        stream::{BufferedStream, PeerReset, Unsent, Upload},
     },
 };
 
 /// Why there is no response of a backend.
 pub(in crate::http) enum NoResponse {
     Refused(Refusal),
+    /// The backend has reset the stream, and the client gets the same error code.
+    Reset(Reason),
     /// The client has gone, and needs none.
     Gone,
 }
@@ -57,6 +61,7 @@ pub(in crate::http) struct Call<'a> {
     pub(in crate::http) site: Option<SiteId>,
     /// It is not sent again once a backend may have got it.
     pub(in crate::http) once: bool,
+    pub(in crate::http) retry: &'a RetryPolicy,
     /// What signs requests to some of the sites.
     pub(in crate::http) signers: Option<&'a Signers>,
 }
@@ -78,7 +83,7 @@ pub(in crate::http) async fn forward(
 ) -> Result<Exchange, NoResponse> {
     upstream.budget.deposit();
     let tries = call.resumes.and_then(|resumed| resumed.after).map(Tries::avoiding).unwrap_or_default();
-    let replayable = call.request.is_replayable() && !call.once;
+    let replayable = !call.once && call.retry.allows(call.request);
     let backends = upstream.backends();
     let hashed = backends.picker.hash_header().and_then(|name| call.request.fields.get(name));
     let hint = PickHint { hash: hashed.map(hash), site: call.site };
@@ -115,8 +120,8 @@ impl Forward<'_> {
         }
         let mut waited = false;
         loop {
-            if self.client.overdue().is_some() {
-                self.tries.out_of_time();
+            if let Some(timeout) = self.client.overdue() {
+                self.tries.record_timeout("the request did not complete within", timeout);
                 return Err(self.refusal());
             }
             let Some(pool) = self.pick()? else {
@@ -137,70 +142,161 @@ impl Forward<'_> {
                 continue;
             }
             let busy = pool.backend.occupy();
-            let mut connection = match self.connection(&pool).await {
-                Ok(connection) => connection,
-                Err(NoConnection::Full) => {
-                    self.tries.full(&pool);
-                    continue;
-                }
-                Err(NoConnection::Failed(error)) => {
-                    self.tries.unreachable(&pool, &error);
-                    continue;
-                }
-            };
+            let Some(mut connection) = self.connection(&pool).await? else { continue };
             // The clock is read only where requests go by latencies.
             let sent = self.upstream.backends().picker.measures().then(Instant::now);
             let latency = || sent.map_or(Duration::ZERO, |sent| sent.elapsed());
+            let deadline = self.start_deadline();
+            let tries_before = self.tries.sent_count();
             match self.send(&mut connection, &pool).await {
                 Ok(()) => {
-                    let latency = latency();
-                    let class = self.judge(&mut connection.stream).await;
-                    let elsewhere = class == ResponseClass::Unavailable && self.may_go_elsewhere(&pool);
-                    if !(elsewhere && self.upstream.budget.withdraw(Instant::now())) {
+                    let response = self.classify(&mut connection.stream, deadline, latency()).await;
+                    if !self.retries_response(&pool, &connection.stream, &response) {
                         connection.private =
                             self.call.request.connection_auth || self.response.connection_auth;
-                        let selected = SelectedBackend { pool, busy, outcome: class.outcome(), latency };
-                        return Ok(Exchange::of_backend(connection, selected));
-                    }
-                    self.tries.unavailable(&pool, self.response.status, latency);
-                }
-                Err(Failure::Gone) => return Err(NoResponse::Gone),
-                Err(Failure::Body(bad)) => return Err(NoResponse::Refused(bad.into())),
-                Err(Failure::TooLarge(most)) => {
-                    return Err(NoResponse::Refused(Refusal::BodyTooLarge { most }));
-                }
-                Err(Failure::Unsent) => self.tries.unsent(&pool, connection.reused),
-                // In HTTP/1.1 it has not been tried yet.
-                Err(Failure::Unprocessed(Unsent::Http1))
-                    if self.upload.is_whole() && pool.backend.protocol == Some(Protocol::Auto) =>
-                {
-                    self.tries.unsent(&pool, true);
-                    self.http1 = true;
-                }
-                Err(Failure::Unprocessed(why)) => {
-                    if !self.tries.unprocessed(&pool, &connection.stream, why, self.upload.is_whole()) {
-                        return Err(self.refusal());
+                        return Ok(self.exchange(connection, pool, busy, &response, deadline));
                     }
                 }
-                Err(Failure::Broken(cause)) => {
-                    self.tries.broken(&pool, &cause, connection.reused, latency());
-                    let again = self.replayable && self.tries.may_send_again() && self.has_another();
-                    if !(again && self.upstream.budget.withdraw(Instant::now())) {
-                        return Err(self.refusal());
-                    }
-                }
-                Err(Failure::Flooded) => {
-                    self.tries.flooded(&pool, latency());
-                    return Err(self.refusal());
-                }
-                // The retry is already paid for.
-                Err(Failure::Slow(limit)) => self.tries.timed_out(&pool, limit),
-                Err(Failure::TimedOut(limit)) => {
-                    self.tries.timed_out(&pool, limit);
-                    return Err(self.refusal());
-                }
+                Err(failure) => self.handle_failure(failure, &pool, &connection, latency())?,
+            }
+            drop((connection, busy));
+            if self.tries.sent_count() > tries_before {
+                Box::pin(self.back_off(&pool)).await?;
             }
         }
+    }
+
+    /// Records a try that gave no response. Returns `Ok` if the request is tried again.
+    fn handle_failure(
+        &mut self,
+        failure: Failure,
+        pool: &Rc<Pool>,
+        connection: &Connection,
+        latency: Duration,
+    ) -> Result<(), NoResponse> {
+        let is_retried = match failure {
+            Failure::Gone => return Err(NoResponse::Gone),
+            Failure::Body(bad) => return Err(NoResponse::Refused(bad.into())),
+            Failure::TooLarge(most) => return Err(NoResponse::Refused(Refusal::BodyTooLarge { most })),
+            Failure::Unsent => {
+                self.tries.unsent(pool, connection.reused);
+                true
+            }
+            // In HTTP/1.1 it has not been tried yet.
+            Failure::Unprocessed(Unsent::Http1)
+                if self.upload.is_whole() && pool.backend.protocol != Some(Protocol::Http2) =>
+            {
+                self.tries.unsent(pool, true);
+                self.http1 = true;
+                true
+            }
+            Failure::Unprocessed(why) => {
+                self.tries.unprocessed(pool, &connection.stream, why, self.can_replay_body())
+            }
+            Failure::Reset(reset) => return self.handle_reset(reset, pool, connection, latency),
+            Failure::Broken(cause) => {
+                self.tries.broken(pool, &cause, connection.reused, latency);
+                self.replayable && self.retries_failure(pool)
+            }
+            Failure::HeaderSize => {
+                self.upstream.guards().report(Guard::HeaderSize, &pool.backend.shown);
+                self.tries.broken(pool, &BadResponse::TooLarge.to_string(), connection.reused, latency);
+                self.replayable && self.retries_failure(pool)
+            }
+            Failure::Flooded => {
+                self.upstream.guards().report(Guard::InterimResponses, &pool.backend.shown);
+                self.tries.flooded(pool, latency);
+                false
+            }
+            // The retry is already paid for.
+            Failure::Slow(timeout) => {
+                self.tries.timed_out(pool, timeout);
+                true
+            }
+            Failure::TimedOut(timeout) => {
+                self.tries.timed_out(pool, timeout);
+                false
+            }
+            Failure::QuietCall(timeout) => {
+                self.tries.record_timeout("the call was quiet for", timeout);
+                false
+            }
+        };
+        if is_retried { Ok(()) } else { Err(self.refusal()) }
+    }
+
+    /// Handles a stream that the backend has reset before its response. Returns `Ok` if the request is tried again.
+    fn handle_reset(
+        &mut self,
+        reset: PeerReset,
+        pool: &Rc<Pool>,
+        connection: &Connection,
+        latency: Duration,
+    ) -> Result<(), NoResponse> {
+        let PeerReset(reason) = reset;
+        let status = GrpcStatus::from_reset(reason);
+        let is_grpc = self.call.request.is_grpc_call;
+        // gRPC servers cancel a call at the client's deadline, which is no failure of theirs.
+        if !(is_grpc && reason == Reason::CANCEL) {
+            self.tries.broken(pool, &reset.to_string(), connection.reused, latency);
+            let is_allowed = !self.call.once && self.call.retry.allows_after_reset(self.call.request, status);
+            if is_allowed && self.retries_failure(pool) {
+                return Ok(());
+            }
+        }
+        if is_grpc {
+            pool.backend.detail.record_grpc_call(status);
+        }
+        // Outside gRPC these codes only say that the backend failed, and a 502 says so better.
+        let is_generic = matches!(reason, Reason::NO_ERROR | Reason::PROTOCOL_ERROR | Reason::INTERNAL_ERROR);
+        if self.client.stream.transport.is_http2() && (is_grpc || !is_generic) {
+            return Err(NoResponse::Reset(reason));
+        }
+        Err(self.refusal())
+    }
+
+    fn start_deadline(&self) -> ClientDeadline {
+        if self.call.request.is_grpc_call {
+            ClientDeadline::start(self.call.request)
+        } else {
+            ClientDeadline::default()
+        }
+    }
+
+    /// Classifies the head of a response. For a 503 that depends on the body.
+    async fn classify(
+        &mut self,
+        backend: &mut BufferedStream,
+        deadline: ClientDeadline,
+        latency: Duration,
+    ) -> ClassifiedResponse {
+        if self.response.status == 503 {
+            self.client.peek(backend, self.response.framing, LOOKED_AT).await;
+        }
+        let class = ResponseClass::of(self.response, backend.input());
+        let grpc_status = if self.is_grpc_response() { self.response.grpc_status() } else { None };
+        let outcome = grpc_status.map_or(class.outcome(), |status| deadline.outcome(status));
+        ClassifiedResponse { class, grpc_status, outcome, latency }
+    }
+
+    fn is_grpc_response(&self) -> bool {
+        self.call.request.is_grpc_call && self.response.status == 200
+    }
+
+    /// Commits the request to the backend that has responded.
+    fn exchange(
+        &mut self,
+        connection: Box<Connection>,
+        pool: Rc<Pool>,
+        busy: Busy<Counters>,
+        response: &ClassifiedResponse,
+        deadline: ClientDeadline,
+    ) -> Exchange {
+        self.upload.commit();
+        let call = self.is_grpc_response().then(|| (GrpcCall::new(&pool.backend), deadline));
+        let selected =
+            SelectedBackend { pool, busy, outcome: response.outcome, latency: response.latency, call };
+        Exchange::of_backend(connection, selected)
     }
 
     /// On the connection that the client has logged in on: no other can replace it, so that nothing is sent twice. Where it
@@ -211,14 +307,12 @@ impl Forward<'_> {
         self.client.context.tried(pool.clone());
         let busy = pool.backend.occupy();
         let sent = self.upstream.backends().picker.measures().then(Instant::now);
+        let deadline = self.start_deadline();
         let failure = match self.send(&mut connection, &pool).await {
             Ok(()) => {
                 let latency = sent.map_or(Duration::ZERO, |sent| sent.elapsed());
-                let outcome = self.judge(&mut connection.stream).await.outcome();
-                return Ok(Exchange::of_backend(
-                    connection,
-                    SelectedBackend { pool, busy, outcome, latency },
-                ));
+                let response = self.classify(&mut connection.stream, deadline, latency).await;
+                return Ok(self.exchange(connection, pool, busy, &response, deadline));
             }
             Err(failure) => failure,
         };
@@ -226,11 +320,16 @@ impl Forward<'_> {
             Failure::Gone => NoResponse::Gone,
             Failure::Body(bad) => NoResponse::Refused(bad.into()),
             Failure::TooLarge(most) => NoResponse::Refused(Refusal::BodyTooLarge { most }),
-            Failure::Slow(limit) | Failure::TimedOut(limit) => {
+            Failure::Slow(limit) | Failure::TimedOut(limit) | Failure::QuietCall(limit) => {
                 self.tries.timed_out(&pool, limit);
                 self.refusal()
             }
-            Failure::Unsent | Failure::Unprocessed(_) | Failure::Broken(_) | Failure::Flooded => {
+            Failure::Unsent
+            | Failure::Unprocessed(_)
+            | Failure::Broken(_)
+            | Failure::Reset(_)
+            | Failure::HeaderSize
+            | Failure::Flooded => {
                 pool.backend.doubt();
                 self.client.context.caused_by("BackendBroke");
                 NoResponse::Gone
@@ -273,28 +372,6 @@ impl Forward<'_> {
         Ok(Some(pool.after(passed)))
     }
 
-    /// A pooled connection at first, a new one once a request was sent: what closed one may have closed the others too.
-    async fn connection(&self, pool: &Rc<Pool>) -> Result<Box<Connection>, NoConnection> {
-        let pooled = self.tries.may_reuse() && !self.http1;
-        if pooled && !self.replayable {
-            // A request that cannot be sent again must not run into a close that has arrived but was not noticed yet:
-            // after the yield, this worker has seen all that the kernel has.
-            tokio::task::yield_now().await;
-        }
-        let Timeouts { connect, keep_alive, .. } = self.client.timeouts;
-        let refusing = self.tries.refusing();
-        match pooled.then(|| pool.take(Instant::now(), keep_alive, refusing)).flatten() {
-            Some(connection) => Ok(connection),
-            None => {
-                // On the heap, since it is large and rare: otherwise each idle client would hold memory for it.
-                let exclusive = self.call.request.connection_auth;
-                let opening = Box::pin(pool.connect(self.http1, exclusive, refusing, connect));
-                let opened = self.client.in_time(opening).await;
-                opened.unwrap_or_else(|| Err(NoConnection::Failed(io::ErrorKind::TimedOut.into())))
-            }
-        }
-    }
-
     async fn send(&mut self, connection: &mut Connection, pool: &Pool) -> Result<(), Failure> {
         self.tries.sent();
         let backend = &pool.backend;
@@ -306,8 +383,8 @@ impl Forward<'_> {
             && self.call.request.is_signed_for_http1()
         {
             return Err(match backend.protocol {
-                Some(Protocol::Auto) => Failure::Unprocessed(Unsent::Http1),
-                _ => Failure::Body(BadRequest::SignedForHttp1),
+                Some(Protocol::Http2) => Failure::Body(BadRequest::SignedForHttp1),
+                _ => Failure::Unprocessed(Unsent::Http1),
             });
         }
         let unnamed = self.call.request.host().is_empty();
@@ -319,8 +396,14 @@ impl Forward<'_> {
         let (tries, replayable, upstream) = (&self.tries, self.replayable, self.upstream);
         let (hint, is_final) = (self.hint, self.client.timeouts.ends_slow);
         let mut policy = SlowResponsePolicy::new(upstream, pool, &self.client.timeouts);
-        let when_slow = |due| {
-            let slow = match may_go_elsewhere(upstream, &hint, tries, replayable, pool) {
+        let retry = self.call.retry;
+        let when_slow = |due, can_replay_body: bool| {
+            let is_tried = |other: &Backend<Counters>| other.id == backend.id || tries.has(other);
+            let may_retry = replayable
+                && can_replay_body
+                && tries.sent_count() <= retry.attempts()
+                && (retry.allows_same_backend() || upstream.backends().picker.has_another(&hint, is_tried));
+            let slow = match may_retry {
                 true => policy.look(due),
                 false => SlowResponse::Unbounded,
             };
@@ -349,34 +432,4 @@ impl Forward<'_> {
             sent => sent,
         }
     }
-
-    /// The class of a response. For a 503 it depends on the body.
-    async fn judge(&mut self, backend: &mut BufferedStream) -> ResponseClass {
-        if self.response.status != 503 {
-            return ResponseClass::of(self.response, &[]);
-        }
-        self.client.peek(backend, self.response.framing, LOOKED_AT).await;
-        ResponseClass::of(self.response, backend.input())
-    }
-
-    fn may_go_elsewhere(&self, pool: &Pool) -> bool {
-        may_go_elsewhere(self.upstream, &self.hint, &self.tries, self.replayable, pool)
-    }
-
-    fn has_another(&self) -> bool {
-        let picker = &self.upstream.backends().picker;
-        self.tries.can_retry_stale() || picker.has_another(&self.hint, |backend| self.tries.has(backend))
-    }
-}
-
-/// Whether a request that this backend has failed can be sent to another.
-fn may_go_elsewhere(
-    upstream: &Upstream,
-    hint: &PickHint,
-    tries: &Tries,
-    replayable: bool,
-    pool: &Pool,
-) -> bool {
-    let tried = |backend: &Backend<Counters>| backend.id == pool.backend.id || tries.has(backend);
-    replayable && tries.may_send_again() && upstream.backends().picker.has_another(hint, tried)
 }

@@ -32,12 +32,16 @@ pub(in crate::http) enum NewConnection<O> {
 pub(in crate::http) enum ConnectError {
     /// The backend has as many as its limits allow.
     Full,
+    /// The backend has accepted the connection, and has not sent its SETTINGS within the idle timeout.
+    Silent,
     Failed(io::ErrorKind, Rc<str>),
 }
 
 pub(in crate::http) struct Links<O> {
     open: RefCell<Vec<Held<O>>>,
     pending: RefCell<Option<WeakShared<Opening<O>>>>,
+    /// Each connection that waits for the backend's SETTINGS holds a reference.
+    handshakes: Rc<()>,
 }
 
 struct Held<O> {
@@ -47,7 +51,7 @@ struct Held<O> {
 
 impl<O> Default for Links<O> {
     fn default() -> Self {
-        Self { open: RefCell::default(), pending: RefCell::default() }
+        Self { open: RefCell::default(), pending: RefCell::default(), handshakes: Rc::default() }
     }
 }
 
@@ -78,9 +82,19 @@ impl<O: 'static> Links<O> {
         self.open.borrow().iter().find_map(|held| Some((Outbound::on(&held.link)?, held.link.has_served())))
     }
 
-    /// Begins to speak HTTP/2 on a new connection.
-    pub(in crate::http) async fn begin(&self, stream: Stream, open: O) -> io::Result<Rc<Link>> {
-        let link = Link::open(stream).await?;
+    /// Returns `true` while a connection is open and waits for the backend's SETTINGS.
+    pub(in crate::http) fn awaits_settings(&self) -> bool {
+        Rc::strong_count(&self.handshakes) > 1
+    }
+
+    /// Adds a link once its handshake has completed.
+    pub(in crate::http) async fn add(
+        &self,
+        handshake: impl Future<Output = io::Result<Rc<Link>>>,
+        open: O,
+    ) -> io::Result<Rc<Link>> {
+        let _waiting = Rc::clone(&self.handshakes);
+        let link = handshake.await?;
         self.open.borrow_mut().push(Held { link: Rc::clone(&link), _open: open });
         Ok(link)
     }

@@ -9,6 +9,7 @@ mod client;
 mod exchange;
 mod failed_connects;
 mod forward;
+mod grpc_call;
 mod links;
 mod pool;
 mod private;
@@ -20,13 +21,16 @@ mod tries;
 use std::{
     cell::RefCell,
     collections::HashMap,
+    fmt::Display,
     pin::pin,
     rc::Rc,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use self::pool::Pool;
+use arc_swap::ArcSwap;
+
+use self::pool::{Pool, PoolContext};
 pub(super) use self::{
     attempt::Progress,
     client::Client,
@@ -34,7 +38,10 @@ pub(super) use self::{
     forward::{Call, NoResponse, Resumed, forward},
     resume::{Resume, body_range},
 };
-use super::metrics::Counters;
+use super::{
+    metrics::{Counters, Guard, Guards},
+    settings::Settings,
+};
 use crate::{
     balance::{BackendPicker, PickHint, Recovery, RetryBudget},
     net::Passed,
@@ -43,7 +50,8 @@ use crate::{
 /// The backends of one listener as one worker sees them.
 pub(super) struct Upstream {
     pub(super) listener: Arc<str>,
-    pub(super) budget: Arc<RetryBudget>,
+    budget: Arc<RetryBudget>,
+    context: Rc<PoolContext>,
     /// Marks connections as coming through this listener.
     passed: Arc<Passed>,
     backends: RefCell<Rc<Backends>>,
@@ -59,10 +67,17 @@ pub(super) struct Backends {
 }
 
 impl Upstream {
-    pub(super) fn new(listener: Arc<str>, passed: &Arc<Passed>, budget: Arc<RetryBudget>) -> Rc<Self> {
+    pub(super) fn new(
+        listener: Arc<str>,
+        passed: &Arc<Passed>,
+        budget: Arc<RetryBudget>,
+        guards: Arc<Guards>,
+        settings: Arc<ArcSwap<Settings>>,
+    ) -> Rc<Self> {
         Rc::new(Self {
             listener,
             budget,
+            context: Rc::new(PoolContext { guards, settings }),
             passed: Arc::clone(passed),
             backends: RefCell::new(Rc::new(Backends {
                 picker: Arc::new(BackendPicker::empty()),
@@ -77,6 +92,19 @@ impl Upstream {
         Rc::clone(&self.backends.borrow())
     }
 
+    pub(super) fn guards(&self) -> &Arc<Guards> {
+        &self.context.guards
+    }
+
+    /// Pays for a retry of a request that `failed` has received. Returns `false` if the budget is exhausted.
+    pub(super) fn withdraw_retry(&self, failed: impl Display) -> bool {
+        let is_allowed = self.budget.withdraw(Instant::now());
+        if !is_allowed {
+            self.guards().report(Guard::RetryBudget, failed);
+        }
+        is_allowed
+    }
+
     /// Applies a new snapshot. Backends that stay keep their connections; of those that have gone, idle ones are closed.
     pub(super) fn update(&self, picker: Arc<BackendPicker<Counters>>) {
         let mut old: HashMap<u64, Rc<Pool>> =
@@ -84,7 +112,9 @@ impl Upstream {
         let pools = picker
             .backends
             .iter()
-            .map(|backend| old.remove(&backend.id).unwrap_or_else(|| Pool::new(backend, &self.passed)))
+            .map(|backend| {
+                old.remove(&backend.id).unwrap_or_else(|| Pool::new(backend, &self.passed, &self.context))
+            })
             .collect();
         let is_live = picker.is_live();
         self.backends.replace(Rc::new(Backends { picker, pools }));

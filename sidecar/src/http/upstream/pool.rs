@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use arc_swap::ArcSwap;
 use crds::config::Protocol;
 use futures::FutureExt;
 use tokio::{task::JoinSet, time::timeout};
@@ -19,7 +20,8 @@ use crate::{
     balance::{Backend, Open, Outcome},
     http::{
         context::HasBackend,
-        metrics::Counters,
+        metrics::{Counters, Guards},
+        settings::{Settings, Timeouts},
         stream::{
             BufferedStream, Transport,
             http2::{Link, Outbound},
@@ -31,11 +33,31 @@ use crate::{
 /// Idle connections kept for one backend by one worker.
 const MOST: usize = 256;
 
-/// Connections in HTTP/2 that one request waits for: others may have taken all streams of one as soon as it is there.
-const MOST_PENDING: usize = MOST;
+/// New HTTP/2 connections that may turn out to have room for no request at all, before a request gives up.
+const MAX_USELESS_LINKS: usize = 8;
+
+/// Time for which a backend that did not speak HTTP/2 gets gRPC calls over HTTP/1.1 without another attempt.
+const HTTP1_FALLBACK_TIME: Duration = Duration::from_secs(10);
 
 /// A stream has this long to end behind a response that is complete.
 const END: Duration = Duration::from_secs(1);
+
+/// The state of a listener that all of its pools share.
+pub(super) struct PoolContext {
+    pub(super) guards: Arc<Guards>,
+    pub(super) settings: Arc<ArcSwap<Settings>>,
+}
+
+/// The protocol that one request needs from a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::http) enum RequiredProtocol {
+    Http1,
+    Http2,
+    /// Whichever the backend chooses in the TLS handshake.
+    Negotiated,
+    /// HTTP/2, or HTTP/1.1 if the backend turns out not to speak that.
+    PreferHttp2,
+}
 
 /// A backend as one worker sees it.
 pub(in crate::http) struct Pool {
@@ -44,8 +66,9 @@ pub(in crate::http) struct Pool {
     links: Links<Open<Counters>>,
     /// Streams that are about to end.
     ending: RefCell<JoinSet<()>>,
-    /// When HTTP/2 was offered, it chose HTTP/1.1.
-    plain: Cell<bool>,
+    /// When the backend last answered an offer of HTTP/2 with HTTP/1.1.
+    declined_http2: Cell<Option<Instant>>,
+    context: Rc<PoolContext>,
     /// The backend has left the sets: nothing is kept for it.
     closed: Cell<bool>,
     /// What connections come through.
@@ -75,17 +98,24 @@ pub(in crate::http) struct Connection {
 pub(in crate::http) enum NoConnection {
     /// The backend has as many as its limits allow.
     Full,
+    /// The backend has accepted the connection, and has not sent its SETTINGS within the idle timeout.
+    Silent,
     Failed(io::Error),
 }
 
 impl Pool {
-    pub(super) fn new(backend: &Arc<Backend<Counters>>, passed: &Arc<Passed>) -> Rc<Self> {
+    pub(super) fn new(
+        backend: &Arc<Backend<Counters>>,
+        passed: &Arc<Passed>,
+        context: &Rc<PoolContext>,
+    ) -> Rc<Self> {
         Rc::new(Self {
             backend: Arc::clone(backend),
             idle: RefCell::default(),
             links: Links::default(),
             ending: RefCell::default(),
-            plain: Cell::new(false),
+            declined_http2: Cell::new(None),
+            context: Rc::clone(context),
             closed: Cell::new(false),
             passed: Arc::clone(passed),
             behind: RefCell::default(),
@@ -99,21 +129,37 @@ impl Pool {
         if let Some(pool) = behind.iter().find(|pool| pool.passed.is_after(passed)) {
             return Rc::clone(pool);
         }
-        let pool = Self::new(&self.backend, &self.passed.after(Some(passed)));
+        let pool = Self::new(&self.backend, &self.passed.after(Some(passed)), &self.context);
         pool.closed.set(self.closed.get());
         behind.push(Rc::clone(&pool));
         pool
     }
 
+    /// Returns `true` if the backend has recently shown that it does not speak HTTP/2.
+    pub(super) fn is_http1_only(&self) -> bool {
+        self.declined_http2.get().is_some_and(|time| time.elapsed() < HTTP1_FALLBACK_TIME)
+    }
+
+    /// Returns `true` while a connection is open and waits for the backend's SETTINGS.
+    pub(super) fn awaits_settings(&self) -> bool {
+        self.links.awaits_settings()
+    }
+
     /// The connection used last that is good for another request, and none of those that have refused it.
     pub(in crate::http) fn take(
         &self,
+        protocol: RequiredProtocol,
         now: Instant,
         keep_alive: Duration,
         refusing: &[Weak<Link>],
     ) -> Option<Box<Connection>> {
-        if let Some((stream, reused)) = self.links.take(now, keep_alive, refusing) {
+        if protocol != RequiredProtocol::Http1
+            && let Some((stream, reused)) = self.links.take(now, keep_alive, refusing)
+        {
             return Some(Connection::of_link(stream, reused));
+        }
+        if matches!(protocol, RequiredProtocol::Http2 | RequiredProtocol::PreferHttp2) {
+            return None;
         }
         let mut idle = self.idle.borrow_mut();
         while let Some(mut last) = idle.pop() {
@@ -124,37 +170,38 @@ impl Pool {
         None
     }
 
-    /// Opens a connection, and marks the backend as failed if it cannot be reached. `http1`: the request needs that if
-    /// there is a choice. `exclusive`: no other request may go on it.
+    /// Opens a connection, and marks the backend as failed if it cannot be reached. `exclusive`: no other request may go
+    /// on it.
     pub(in crate::http) async fn connect(
         self: &Rc<Self>,
-        http1: bool,
+        protocol: RequiredProtocol,
         exclusive: bool,
         refusing: &[Weak<Link>],
-        limit: Duration,
+        timeouts: Timeouts,
     ) -> Result<Box<Connection>, NoConnection> {
-        let protocol = match self.backend.protocol.unwrap_or_default() {
-            Protocol::Auto if http1 || self.backend.tls.is_none() => Protocol::Http1,
-            protocol => protocol,
-        };
-        if protocol == Protocol::Http1 {
-            let (stream, _, open) = self.open(protocol, limit).await?;
-            return Ok(Connection::new(stream, open));
-        }
+        let open_shared = || Rc::clone(self).open_shared(protocol, timeouts);
         if exclusive
-            && let NewConnection::Link(link) = &*Rc::clone(self).open_shared(protocol, limit).await?
+            && protocol != RequiredProtocol::Http1
+            && let NewConnection::Link(link) = &*open_shared().await?
             && let Some(stream) = Outbound::on(link)
         {
             link.retire();
             return Ok(Connection::of_link(stream, false));
         }
-        for _ in 0..MOST_PENDING {
+        // Other requests may take all streams of a new connection; this one then waits for the next.
+        let mut useless_links = 0;
+        while useless_links < MAX_USELESS_LINKS {
+            if protocol == RequiredProtocol::Http1
+                || protocol == RequiredProtocol::PreferHttp2 && self.is_http1_only()
+            {
+                let (stream, _, open) = self.open(Protocol::Http1, timeouts.connect).await?;
+                return Ok(Connection::new(stream, open));
+            }
             if let Some((stream, reused)) = self.links.take(Instant::now(), Duration::MAX, refusing) {
                 return Ok(Connection::of_link(stream, reused));
             }
-            let open_shared = || Rc::clone(self).open_shared(protocol, limit);
             // A connection in HTTP/1.1 serves only one of them.
-            let opened = if self.plain.get() {
+            let opened = if self.is_http1_only() {
                 open_shared().await
             } else {
                 self.links.pending(|| open_shared().boxed_local()).await
@@ -169,6 +216,7 @@ impl Pool {
                     if let Some(stream) = Outbound::on(link) {
                         return Ok(Connection::of_link(stream, false));
                     }
+                    useless_links += usize::from(!link.is_used());
                 }
                 NewConnection::Http1(stream) => {
                     if let Some((stream, open)) = stream.take() {
@@ -183,19 +231,34 @@ impl Pool {
     /// Opens a connection that others may wait for too.
     async fn open_shared(
         self: Rc<Self>,
-        protocol: Protocol,
-        limit: Duration,
+        protocol: RequiredProtocol,
+        timeouts: Timeouts,
     ) -> Result<Rc<NewConnection<Open<Counters>>>, ConnectError> {
-        let (stream, spoken, open) = self.open(protocol, limit).await?;
-        self.plain.set(spoken == Spoken::Http1);
+        let negotiates = protocol != RequiredProtocol::Http2 && self.backend.tls.is_some();
+        let offered = if negotiates { Protocol::Auto } else { Protocol::Http2 };
+        let (stream, spoken, open) = self.open(offered, timeouts.connect).await?;
+        self.declined_http2.set((spoken == Spoken::Http1).then(Instant::now));
         if spoken == Spoken::Http1 {
             return Ok(NewConnection::http1(stream, open));
         }
         let started = Instant::now();
-        let begun = timeout(limit, self.links.begin(stream, open)).await;
-        let late = || io::Error::new(io::ErrorKind::TimedOut, "no response in HTTP/2");
-        let link = begun.unwrap_or_else(|_| Err(late()));
-        Ok(Rc::new(NewConnection::Link(link.map_err(|error| self.failed(error, started))?)))
+        let settings = self.context.settings.load().backend_http2;
+        let handshake =
+            Link::open(stream, settings, Arc::clone(&self.context.guards), self.backend.shown.to_string());
+        // The backend is connected, so waiting for its SETTINGS is like waiting for a response.
+        match timeout(timeouts.idle, self.links.add(handshake, open)).await {
+            Ok(Ok(link)) => Ok(Rc::new(NewConnection::Link(link))),
+            Ok(Err(error))
+                if protocol == RequiredProtocol::PreferHttp2
+                    && error.kind() == io::ErrorKind::InvalidData =>
+            {
+                self.declined_http2.set(Some(Instant::now()));
+                let (stream, _, open) = self.open(Protocol::Http1, timeouts.connect).await?;
+                Ok(NewConnection::http1(stream, open))
+            }
+            Ok(Err(error)) => Err(self.failed(error, started).into()),
+            Err(_) => Err(ConnectError::Silent),
+        }
     }
 
     async fn open(
@@ -335,6 +398,7 @@ impl From<ConnectError> for NoConnection {
     fn from(error: ConnectError) -> Self {
         match error {
             ConnectError::Full => Self::Full,
+            ConnectError::Silent => Self::Silent,
             ConnectError::Failed(kind, cause) => Self::Failed(io::Error::new(kind, &*cause)),
         }
     }
@@ -344,6 +408,7 @@ impl From<NoConnection> for ConnectError {
     fn from(error: NoConnection) -> Self {
         match error {
             NoConnection::Full => Self::Full,
+            NoConnection::Silent => Self::Silent,
             NoConnection::Failed(error) => Self::Failed(error.kind(), error.to_string().into()),
         }
     }

@@ -23,6 +23,12 @@ impl ResponseClass {
     pub(in crate::http) fn of(response: &ResponseHead, body: &[u8]) -> Self {
         match response.status {
             503 if is_slow_down(response, body) => Self::SlowDown,
+            status => Self::from_status(status),
+        }
+    }
+
+    pub(super) fn from_status(status: u16) -> Self {
+        match status {
             502..=504 => Self::Unavailable,
             // What it does not implement is no failure of the backend.
             501 => Self::Served,

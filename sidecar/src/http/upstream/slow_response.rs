@@ -68,7 +68,7 @@ impl<'a> SlowResponsePolicy<'a> {
         // Those that are there now have had no time for a response.
         self.others = if has_others(self.pool) { Some(now) } else { self.others };
         if self.certain || passed == Some(Some(false)) || unresponsive {
-            return if self.upstream.budget.withdraw(now) {
+            return if self.upstream.withdraw_retry(&self.pool.backend.shown) {
                 SlowResponse::Over
             } else {
                 SlowResponse::For(self.limit)

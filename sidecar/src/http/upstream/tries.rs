@@ -1,7 +1,7 @@
 //! The tries of one request: which backends have failed it, and how. Bounds what may still be tried.
 
 use std::{
-    fmt::Write as _,
+    fmt::{Display, Write as _},
     io,
     rc::{Rc, Weak},
     sync::{Arc, atomic::Ordering},
@@ -13,12 +13,10 @@ use crate::{
     balance::{Backend, Outcome},
     http::{
         metrics::Counters,
+        settings::ExpiredTimeout,
         stream::{BufferedStream, Unsent, http2::Link},
     },
 };
-
-/// Backends that one request is sent to, at most.
-const MAX_SENT: usize = 3;
 
 /// Times that a request goes again since a backend did not process it.
 const MAX_UNPROCESSED: usize = 3;
@@ -107,8 +105,9 @@ impl Tries {
         self.is_first() && self.failures.as_ref().is_none_or(|failures| failures.closed < MAX_CLOSED)
     }
 
-    pub(in crate::http) fn may_send_again(&self) -> bool {
-        self.sent < MAX_SENT
+    /// Returns how often the request was sent to a backend that may have processed it.
+    pub(in crate::http) fn sent_count(&self) -> usize {
+        self.sent
     }
 
     pub(in crate::http) fn sent(&mut self) {
@@ -193,24 +192,48 @@ impl Tries {
         pool.backend.observe(Outcome::Broken, after);
     }
 
-    pub(in crate::http) fn timed_out(&mut self, pool: &Rc<Pool>, limit: Duration) {
-        self.failed(pool, &format!("no response within {limit:?}"));
-        pool.backend.observe(Outcome::TimedOut, limit);
+    pub(in crate::http) fn timed_out(&mut self, pool: &Rc<Pool>, timeout: ExpiredTimeout) {
+        self.failed(pool, &format!("no response within {timeout}"));
+        pool.backend.observe(Outcome::TimedOut, timeout.limit);
         self.record().timed_out = true;
     }
 
-    /// The request has used up all of its time.
-    pub(in crate::http) fn out_of_time(&mut self) {
+    /// Records a timeout that is no fault of a backend.
+    pub(in crate::http) fn record_timeout(&mut self, description: &str, timeout: ExpiredTimeout) {
         let failures = self.record();
-        failures.text.push_str("the time for the whole request is over\n");
+        // Writing to a String cannot fail.
+        let _ = writeln!(failures.text, "{description} {timeout}");
         failures.timed_out = true;
     }
 
-    /// Its response is that it cannot serve.
-    pub(in crate::http) fn unavailable(&mut self, pool: &Rc<Pool>, status: u16, after: Duration) {
+    /// Records a response that causes a retry.
+    pub(in crate::http) fn record_response(
+        &mut self,
+        pool: &Rc<Pool>,
+        status: impl Display,
+        outcome: Outcome,
+        latency: Duration,
+    ) {
         self.failed(pool, &format!("responded with {status}"));
+        if outcome == Outcome::ServerError {
+            pool.backend.doubt();
+        }
+        pool.backend.observe(outcome, latency);
+    }
+
+    /// Records that the backend is a sidecar which could not reach its application. This uses up no retry, like a
+    /// refused connection.
+    pub(in crate::http) fn record_dead_application(&mut self, pool: &Rc<Pool>, latency: Duration) {
+        self.sent -= 1;
+        self.record().unreachable.add(&pool.backend.site, &io::ErrorKind::ConnectionRefused.into());
+        self.failed(pool, "its sidecar could not reach the application");
         pool.backend.doubt();
-        pool.backend.observe(Outcome::ServerError, after);
+        pool.backend.observe(Outcome::ServerError, latency);
+    }
+
+    /// Lets a backend that has failed the request get it again if there is no other.
+    pub(in crate::http) fn allow_again(&mut self, pool: &Pool) {
+        self.record().stale.push(pool.backend.id);
     }
 
     fn failed(&mut self, pool: &Rc<Pool>, cause: &str) {

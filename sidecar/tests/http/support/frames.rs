@@ -160,6 +160,13 @@ impl Connection {
         self.send(DATA, 0, stream, data).await
     }
 
+    /// Ends a body with this many frames of one byte.
+    pub(crate) async fn send_bytewise(&mut self, stream: u32, count: usize) -> Option<()> {
+        let frame = [&[0, 0, 1, DATA, 0], &stream.to_be_bytes()[..], b"x"].concat();
+        self.stream.write_all(&frame.repeat(count)).await.ok()?;
+        self.send(DATA, END_STREAM, stream, &[]).await
+    }
+
     /// A response without a status: a stream that breaks the rules.
     pub(crate) async fn lie(&mut self, stream: u32) -> Option<()> {
         self.send(HEADERS, END_HEADERS | END_STREAM, stream, &[0x90]).await

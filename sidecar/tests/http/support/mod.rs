@@ -3,6 +3,7 @@
 mod backend;
 mod client;
 pub(crate) mod frames;
+pub(crate) mod grpc;
 pub(crate) mod h2;
 pub(crate) mod issuer;
 mod output;
@@ -116,6 +117,13 @@ impl Sidecar {
     /// One site with these backends, all of them checked.
     pub(crate) async fn start(backends: &[SocketAddr]) -> Self {
         let sidecar = Self::with_sites(vec![Site::new("primary", backends)]);
+        sidecar.ready().await;
+        sidecar
+    }
+
+    /// One site with these backends, all of them checked, and these fields of the listener.
+    pub(crate) async fn configured(fields: Value, protocol: Protocol, backends: &[SocketAddr]) -> Self {
+        let sidecar = Self::with_config(fields, vec![Site::new("primary", backends).speaking(protocol)]);
         sidecar.ready().await;
         sidecar
     }
@@ -260,6 +268,20 @@ impl Sidecar {
         let text = self.text();
         let line = text.lines().find(|line| line.starts_with(series))?;
         line.rsplit(' ').next()?.parse().ok()
+    }
+
+    /// Returns the sum of a metric's series that contain this label. Panics if there is none.
+    pub(crate) fn sum(&self, name: &str, label: &str) -> f64 {
+        let text = self.text();
+        let series =
+            text.lines().filter(|line| line.starts_with(&format!("{name}{{")) && line.contains(label));
+        let values = series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap());
+        values.reduce(|sum, value| sum + value).unwrap_or_else(|| panic!("no {name} with {label}:\n{text}"))
+    }
+
+    /// Returns how often a guard has fired.
+    pub(crate) fn guard(&self, cause: &str) -> f64 {
+        self.sum("sidecar_http_guards_total", &format!("cause=\"{cause}\""))
     }
 
     fn text(&self) -> String {

@@ -42,6 +42,7 @@ impl Access {
             cause: check.outcome.err().map(cause),
             kind: Kind::Check,
             route: None,
+            grpc_status: None,
         };
         let mut journal = Journal::default();
         journal.add(&self.lines, check.took, |out, time| {

@@ -73,6 +73,7 @@ fn nowhere(path: &[u8], redact: &Redact) {
         user_agent: None,
         cause: None,
         route: None,
+        grpc_status: None,
     };
     for format in [AccessLogFormat::Json, AccessLogFormat::Text] {
         let mut line = Vec::new();

@@ -5,7 +5,10 @@ use std::time::Duration;
 use crds::config::AccessLogFormat;
 
 use super::redact::Redact;
-use crate::telemetry::line::{Line, Pieces};
+use crate::{
+    http::message::GrpcStatus,
+    telemetry::line::{Line, Pieces},
+};
 
 /// Bytes of a path, of a host and of a user agent that are written, at most.
 const MOST_PATH: usize = 4096;
@@ -40,6 +43,7 @@ pub(super) struct LogRecord<'a> {
     pub(super) kind: Kind,
     /// The route that the request has matched.
     pub(super) route: Option<&'a str>,
+    pub(super) grpc_status: Option<GrpcStatus>,
 }
 
 /// What a line is about.
@@ -84,6 +88,9 @@ pub(super) fn write(out: &mut Vec<u8>, format: AccessLogFormat, redact: &Redact,
     if let Some(route) = record.route {
         line.text("route", Some(route.as_bytes()));
     }
+    if let Some(status) = record.grpc_status {
+        line.token("grpcStatus", Some(status.name().as_bytes()));
+    }
     line.end();
 }
 
@@ -117,6 +124,7 @@ mod tests {
         cause: None,
         kind: Kind::Request,
         route: None,
+        grpc_status: None,
     };
 
     fn line(format: AccessLogFormat, record: &LogRecord<'_>) -> String {

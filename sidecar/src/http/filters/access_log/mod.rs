@@ -138,12 +138,12 @@ impl<'a> RequestLog<'a> {
 
     /// Whether it failed, or had this status or a higher one.
     fn failed(&self, status: u16) -> bool {
-        self.context.cause.get().is_some() || self.context.status.get().is_none_or(|of| of >= status)
+        self.context.cause.get().is_some() || self.context.effective_status().is_none_or(|of| of >= status)
     }
 
     /// Whether it gets a line: some get one whatever share of the requests does.
     fn is_wanted(&self, access: &Access) -> bool {
-        access.wants(self.context.status.get(), self.failed(400))
+        access.wants(self.context.effective_status(), self.failed(400))
             && (access.one_in == 1 || self.failed(500) || self.state.random(access.one_in) == 0)
     }
 
@@ -174,6 +174,7 @@ impl<'a> RequestLog<'a> {
             cause: self.context.cause.get(),
             kind: Kind::Request,
             route: self.route,
+            grpc_status: self.context.grpc_status.get(),
         });
     }
 

@@ -44,6 +44,7 @@ pub(super) fn span(record: &LogRecord<'_>, context: &Context<'_>) -> Option<Span
     let known = method.as_deref().and_then(|method| METHODS.iter().find(|known| **known == method));
     // A request that broke off is no fault of the server's.
     let failed = record.status.is_none_or(|status| status >= 500) || record.cause == Some("BackendBroke");
+    let failed = failed || record.grpc_status.is_some_and(|status| status.http_status() >= 500);
     let failed = failed && record.cause != Some("ClientGone");
     Some(Span {
         trace_id: ids.trace.to_vec(),
@@ -95,11 +96,13 @@ fn attributes(
     add("sidecar.site", record.site);
     add("sidecar.backend", record.backend.map(ToString::to_string).as_deref());
     let status = record.status.map(|status| status.to_string());
-    add("error.type", failed.then(|| record.cause.or(status.as_deref()).unwrap_or("_OTHER")));
+    let grpc_status = record.grpc_status.map(|status| status.name());
+    add("error.type", failed.then(|| record.cause.or(grpc_status).or(status.as_deref()).unwrap_or("_OTHER")));
     let mut count = |name: &str, value: Option<u64>| all.extend(value.map(|value| number(name, value)));
     count("server.port", host.as_ref().and_then(Authority::port_u16).map(u64::from));
     count("client.port", context.port.map(u64::from));
     count("http.response.status_code", record.status.map(u64::from));
+    count("rpc.grpc.status_code", record.grpc_status.map(|status| status.number().into()));
     count("http.request.resend_count", record.tries.checked_sub(1).filter(|again| *again > 0).map(u64::from));
     all
 }

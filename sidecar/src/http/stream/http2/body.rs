@@ -11,7 +11,7 @@ use super::{fields, session::Session};
 use crate::http::message::{Framing, Trailers};
 
 #[derive(Debug, Default)]
-pub(super) struct Body {
+pub(in crate::http) struct Body {
     /// Bytes that are still to come, where that is known.
     left: Option<u64>,
     ended: bool,
@@ -33,8 +33,13 @@ impl Body {
     }
 
     /// So many bytes are still to come.
-    pub(super) fn ends_after(&mut self, count: u64) {
+    pub(in crate::http) fn ends_after(&mut self, count: u64) {
         self.left = Some(count);
+    }
+
+    /// Keeps the stream open after the announced length, because trailers may follow.
+    pub(in crate::http) fn defer_end(&mut self) {
+        self.left = None;
     }
 
     /// Takes some of the bytes; ready with at least one of them. What follows the body is an error.

@@ -35,13 +35,27 @@ impl From<Unsent> for io::Error {
     }
 }
 
+/// The peer has reset a stream with this error code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("reset the stream: {0}")]
+pub(in crate::http) struct PeerReset(pub(in crate::http) Reason);
+
+impl PeerReset {
+    pub(in crate::http) fn from_error(error: &io::Error) -> Option<Self> {
+        error.get_ref()?.downcast_ref().copied()
+    }
+}
+
 /// A stream's end before its time in the terms of a connection.
 pub(super) fn describe(reason: Reason, cause: ResetCause) -> io::Error {
     match (cause, reason) {
         (ResetCause::Peer, Reason::HTTP_1_1_REQUIRED) => Unsent::Http1.into(),
-        (ResetCause::Peer, _) => io::Error::other(format!("reset the stream: {reason}")),
+        (ResetCause::Peer, _) => io::Error::other(PeerReset(reason)),
         (ResetCause::Unprocessed, Reason::REFUSED_STREAM) => Unsent::Refused.into(),
         (ResetCause::Unprocessed, _) => Unsent::GoingAway.into(),
+        (ResetCause::HeaderSize, _) => {
+            io::Error::other("sent headers or trailers above 64 KiB or 1,024 fields")
+        }
         (ResetCause::Fault, _) => io::Error::other(format!("broke the rules of HTTP/2: {reason}")),
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn request(
     let target = Target {
         method: head.method(),
         scheme,
-        authority: head.host_under(&edits),
+        authority: head.authority_under(&edits),
         path: slashed.as_deref().unwrap_or(path),
         protocol: b"",
         never_indexed: false,

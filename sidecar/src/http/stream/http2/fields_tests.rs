@@ -33,6 +33,30 @@ fn a_request_is_the_same_for_a_backend_in_http1() {
 }
 
 #[test]
+fn socket_path_as_authority_is_encoded_except_for_http2_backends() {
+    let grpc = [("content-type", "application/grpc")];
+    for (authority, fields, host) in [
+        ("/run/app.sock", &[][..], Some("%2Frun%2Fapp.sock")),
+        ("run/app.sock", &grpc, Some("run%2Fapp.sock")),
+        ("a:1,b:2", &grpc, Some("a:1%2Cb:2")),
+        ("app/admin", &[], None),
+    ] {
+        let from = head_of(text(&format!("POST {authority} /"), fields).as_bytes(), true).unwrap();
+        let mut head = RequestHead::default();
+        let taken = take_request(&mut head, &from, true);
+        let Some(host) = host else {
+            assert_eq!(taken, Err(BadRequest::Host));
+            continue;
+        };
+        assert_eq!((taken, head.host()), (Ok(()), host.as_bytes()));
+        assert!(String::from_utf8(written(&head)).unwrap().contains(&format!("Host: {host}\r\n")));
+        let (mut client, mut server) = pair();
+        request(&mut client, &head, Edits::default(), b"http", true).unwrap();
+        assert_eq!(received(&client, &mut server).unwrap().authority(), authority.as_bytes());
+    }
+}
+
+#[test]
 fn a_request_that_could_have_a_body_says_in_http1_that_it_has_none() {
     for (method, length) in [("POST", "Content-Length: 0\r\n"), ("PUT", "Content-Length: 0\r\n"), ("GET", "")]
     {

@@ -10,7 +10,7 @@ use crate::http::message::{Edits, Framing, RequestHead, ResponseHead};
 /// Left out by the one protocol, since the other has its own way to say it.
 const OWN: [&[u8]; 4] = [b"cookie", b"host", b"te", b"transfer-encoding"];
 
-const SETTINGS: Settings = Settings { max_streams: 1, extended_connect: false };
+const SETTINGS: Settings = Settings::with_max_streams(1);
 
 /// A client's request is one request for a backend in HTTP/1.1, to its last byte, or none; and for one in HTTP/2 it is the same. Its
 /// first line is `METHOD AUTHORITY PATH`, and the byte before it says whether a body follows.
@@ -26,10 +26,15 @@ pub fn h2_request(bytes: &[u8]) {
     head.write(&mut out, Edits::default());
     assert_eq!(read.parse(&out), Ok(Some(out.len())), "it is one request");
     assert_eq!((read.method(), read.path()), (asked.method(), asked.path()));
-    assert!(asked.authority().is_empty() || read.host().eq_ignore_ascii_case(asked.authority()));
+    let authority = head.authority_under(&Edits::default());
+    assert!(asked.authority().is_empty() || authority.eq_ignore_ascii_case(asked.authority()));
+    assert_eq!(read.host(), head.host());
     assert_eq!(read.framing, head.framing);
-    assert_eq!(head.framing == Framing::None, ended || head.fields.get("content-length") == Some(b"0"));
-    for field in asked.fields().filter(|field| !OWN.contains(&field.name)) {
+    let is_rechunked = head.framing == Framing::Chunked && head.fields.get("trailer").is_some();
+    let is_empty = ended || head.fields.get("content-length") == Some(b"0");
+    assert_eq!(head.framing == Framing::None, is_empty && !is_rechunked);
+    let is_replaced = |name: &[u8]| OWN.contains(&name) || is_rechunked && name == b"content-length";
+    for field in asked.fields().filter(|field| !is_replaced(field.name)) {
         let name = std::str::from_utf8(field.name).unwrap_or_default();
         assert!(read.fields.all(name).any(|value| value == field.value), "{name}");
     }
@@ -40,7 +45,7 @@ pub fn h2_request(bytes: &[u8]) {
     assert!(again.is_some(), "it can be sent as it came");
     let again = again.unwrap_or_default();
     assert_eq!((again.method(), again.path()), (head.method(), head.path()));
-    assert_eq!(again.authority(), head.host());
+    assert_eq!(again.authority(), authority);
 }
 
 /// The response of a backend is one response for a client in HTTP/1.1, which knows where it ends; and for one in HTTP/2 it is the

@@ -70,11 +70,16 @@ impl Inbound {
         self.session.borrow_mut().finish(request.stream, reason);
     }
 
-    /// Refuses the request under way because it has to come over HTTP/1.1 (RFC 9113, 7).
-    pub(in crate::http) fn require_http1(&mut self) {
+    /// Resets the stream of the request under way.
+    pub(in crate::http) fn reset(&mut self, reason: Reason) {
         if let Some(request) = self.request.take() {
-            self.session.borrow_mut().finish(request.stream, Reason::HTTP_1_1_REQUIRED);
+            self.session.borrow_mut().finish(request.stream, reason);
         }
+    }
+
+    /// Returns the session and the stream of the request under way.
+    pub(in crate::http) fn stream(&self) -> Option<(&RefCell<Session>, StreamId)> {
+        self.request.as_ref().map(|request| (&*self.session, request.stream))
     }
 
     /// Ready when the client has taken the request under way back.
@@ -99,10 +104,9 @@ impl Inbound {
         Ok(())
     }
 
-    pub(in crate::http) fn ends_after(&mut self, count: u64) {
-        if let Some(response) = self.request.as_mut().and_then(|request| request.response.as_mut()) {
-            response.ends_after(count);
-        }
+    /// Returns the body of the response, once its head was sent.
+    pub(in crate::http) fn body(&mut self) -> Option<&mut Body> {
+        self.request.as_mut()?.response.as_mut()
     }
 
     pub(in crate::http) fn end(&mut self, trailers: &Trailers) -> io::Result<()> {
@@ -113,10 +117,9 @@ impl Inbound {
     }
 
     pub(in crate::http) fn take_trailers(&mut self) -> io::Result<Trailers> {
-        match &self.request {
-            Some(request) => self.session.borrow_mut().take_trailers(request.stream),
-            None => Ok(Trailers::default()),
-        }
+        let Some(request) = &mut self.request else { return Ok(Trailers::default()) };
+        request.reports_end = false;
+        self.session.borrow_mut().take_trailers(request.stream)
     }
 }
 

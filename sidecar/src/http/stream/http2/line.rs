@@ -31,8 +31,6 @@ pub(in crate::http) struct Line<W> {
     /// TLS may hold back what it took.
     unflushed: bool,
     alarm: Alarm,
-    /// When the alarm wakes the task; none before it was asked.
-    rings: Option<Instant>,
 }
 
 /// Why nothing more comes.
@@ -53,7 +51,6 @@ impl<W: BorrowMut<BufferedStream>> Line<W> {
             has_written: false,
             unflushed: false,
             alarm: Alarm::after(Duration::ZERO),
-            rings: None,
         }
     }
 
@@ -123,18 +120,10 @@ impl<W: BorrowMut<BufferedStream>> Line<W> {
         !self.stream.borrow().input().is_empty()
     }
 
-    /// Has the task woken at a deadline, at the latest. Nothing is done where it is woken early enough anyway. Ready when it is due.
-    pub(in crate::http) fn poll_until(
-        &mut self,
-        context: &mut Context<'_>,
-        now: Instant,
-        deadline: Instant,
-    ) -> Poll<()> {
-        if self.rings.is_some_and(|rings| now < rings && rings <= deadline) {
-            return Poll::Pending;
-        }
+    /// Ready once the deadline has passed.
+    pub(in crate::http) fn poll_until(&mut self, context: &mut Context<'_>, deadline: Instant) -> Poll<()> {
+        // The alarm must be polled after every wake-up: it goes off at an earlier deadline, and only then is set again.
         self.alarm.set(deadline);
-        self.rings = Some(deadline);
         self.alarm.poll(context)
     }
 

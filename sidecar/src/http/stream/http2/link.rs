@@ -4,7 +4,9 @@ use std::{
     cell::{Cell, RefCell},
     future::poll_fn,
     io,
+    net::SocketAddr,
     rc::Rc,
+    sync::Arc,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -17,10 +19,15 @@ use super::{
     line::{Line, LineError},
     session::Session,
 };
-use crate::{http::stream::BufferedStream, net::Stream};
+use crate::{
+    http::{metrics::Guards, stream::BufferedStream},
+    net::Stream,
+};
 
-/// Streams at once on one connection, if the backend allows as many: beyond it there is another connection.
-const SETTINGS: Settings = Settings { max_streams: 100, extended_connect: false };
+/// A link on which this many requests were cancelled within [`RESET_WINDOW`] gets no new ones. Servers close a connection
+/// with many resets as a flood (Netty at 200 in 30 s), which would fail the calls of every client that shares it.
+const MAX_RESETS: u32 = 100;
+const RESET_WINDOW: Duration = Duration::from_secs(30);
 
 /// A link on which nothing has come since a request was sent that was given up after this time gets no more of them.
 const SILENT: Duration = Duration::from_secs(1);
@@ -55,6 +62,9 @@ pub(in crate::http) struct Link {
     /// Heads that have come.
     heard: Cell<u64>,
     idle_since: Cell<Instant>,
+    /// Start of the current [`RESET_WINDOW`], and the requests cancelled in it.
+    resets: Cell<(Instant, u32)>,
+    local_address: Option<SocketAddr>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -80,10 +90,16 @@ struct Driver {
 
 impl Link {
     /// Begins to speak HTTP/2 on a new connection, and learns how many streams it may have. Callers set the limit.
-    pub(in crate::http) async fn open(stream: Stream) -> io::Result<Rc<Self>> {
+    pub(in crate::http) async fn open(
+        stream: Stream,
+        settings: Settings,
+        guards: Arc<Guards>,
+        peer: String,
+    ) -> io::Result<Rc<Self>> {
         let is_tls = stream.is_tls();
         let now = Instant::now();
-        let session = Rc::new(RefCell::new(Session::new(Connection::client(SETTINGS, now))));
+        let local_address = stream.socket().local_address();
+        let session = Rc::new(RefCell::new(Session::new(Connection::client(settings, now), guards, peer)));
         let line = Line::new(BufferedStream::new(stream.into()));
         let mut driver = Driver { session: Rc::clone(&session), line };
         poll_fn(|context| match driver.poll(context) {
@@ -104,6 +120,8 @@ impl Link {
             retired: Cell::new(false),
             heard: Cell::new(0),
             idle_since: Cell::new(now),
+            resets: Cell::new((now, 0)),
+            local_address,
             _task: task,
         }))
     }
@@ -114,6 +132,27 @@ impl Link {
 
     pub(super) fn scheme(&self) -> &'static [u8] {
         if self.is_tls { b"https" } else { b"http" }
+    }
+
+    pub(in crate::http) fn local_address(&self) -> Option<SocketAddr> {
+        self.local_address
+    }
+
+    /// Returns `true` once a request has taken a stream.
+    pub(in crate::http) fn is_used(&self) -> bool {
+        self.used.get()
+    }
+
+    /// Counts a cancelled request.
+    pub(super) fn record_reset(&self) {
+        let (start, count) = match self.resets.get() {
+            (start, count) if start.elapsed() < RESET_WINDOW => (start, count + 1),
+            _ => (Instant::now(), 1),
+        };
+        self.resets.set((start, count));
+        if count >= MAX_RESETS {
+            self.retire();
+        }
     }
 
     /// A place for one request; none while there are as many as may be.
@@ -152,9 +191,10 @@ impl Link {
         self.retired.set(true);
     }
 
-    /// Its uploads wait, and none gets on.
+    /// Returns `true` if the backend does not read the uploads or the requests that were sent.
     pub(in crate::http) fn is_stuck(&self, now: Instant) -> bool {
         self.waiting.get() > 0 && now.saturating_duration_since(self.waiting_since.get()) >= STUCK
+            || self.session.borrow().connection.is_congested()
     }
 
     /// A response came on it before, so the backend may be closing it just now.
@@ -191,15 +231,13 @@ impl Driver {
             if let Some(error) = ended {
                 let error = match error {
                     LineError::Io(error) => error,
-                    LineError::Protocol(error) => {
-                        io::Error::other(format!("broke the rules of HTTP/2: {error}"))
-                    }
+                    LineError::Protocol(error) => protocol_error(&session.borrow(), &error),
                 };
                 session.borrow_mut().break_off(&error);
                 return Poll::Ready(error);
             }
             if !has_more && !session.borrow().connection.has_news() {
-                return self.wait(context, now);
+                return self.wait(context);
             }
         }
         context.waker().wake_by_ref();
@@ -207,16 +245,30 @@ impl Driver {
     }
 
     /// Has the task woken when there is something to do.
-    fn wait(&mut self, context: &mut Context<'_>, now: tokio::time::Instant) -> Poll<io::Error> {
+    fn wait(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let deadline = {
             let mut session = self.session.borrow_mut();
             session.writes(context);
             session.connection.deadline().into()
         };
-        if self.line.poll_until(context, now, deadline).is_ready() {
+        if self.line.poll_until(context, deadline).is_ready() {
             context.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+}
+
+/// Reports a connection error, and converts it for the requests that it fails.
+fn protocol_error(session: &Session, error: &http2::Error) -> io::Error {
+    // A backend that does not speak HTTP/2 at all is reported as a failed connect.
+    if session.connection.is_established() {
+        session.report(error);
+    }
+    match error.guard {
+        Some(http2::Guard::PingTimeout) => {
+            io::Error::new(io::ErrorKind::TimedOut, "did not answer a ping within http2.pingTimeout")
+        }
+        _ => io::Error::other(format!("broke the rules of HTTP/2: {error}")),
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod body;
 mod broken;
+mod data_queue;
 mod fields;
 #[cfg(any(test, fuzzing))]
 pub(in crate::http) mod fuzzing;
@@ -16,7 +17,8 @@ mod outbound;
 mod session;
 
 pub(in crate::http) use self::{
-    broken::Unsent,
+    body::Body,
+    broken::{PeerReset, Unsent},
     inbound::Inbound,
     line::{Line, LineError},
     link::Link,

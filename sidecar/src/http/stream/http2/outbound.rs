@@ -1,6 +1,7 @@
 //! A request to a backend on its own stream. Dropped early, it cancels the request.
 
 use std::{
+    cell::RefCell,
     io,
     pin::Pin,
     rc::Rc,
@@ -15,12 +16,9 @@ use super::{
     broken::Unsent,
     fields,
     link::{Link, LinkSlot},
-    session::give_back,
+    session::{Session, give_back},
 };
 use crate::http::message::{Edits, Framing, RequestHead, ResponseHead, Trailers};
-
-/// Bytes of a body that are kept until the backend responds.
-const KEPT: usize = 64 * 1024;
 
 /// One request and its response.
 #[derive(Debug)]
@@ -30,9 +28,8 @@ pub(in crate::http) struct Outbound {
     body: Body,
     /// Why the request was not sent. The reader of the response gets it too.
     unsent: Option<Unsent>,
-    /// What has gone of the body, until the backend responds: it may say that it did not process the request. None once it is
-    /// more than is kept.
-    sent: Option<Vec<u8>>,
+    /// The error code that the backend gets if the request is dropped early.
+    reset_reason: Reason,
     slot: LinkSlot,
 }
 
@@ -40,12 +37,16 @@ impl Outbound {
     /// A stream for one request; none while the link has as many as it may have.
     pub(in crate::http) fn on(link: &Rc<Link>) -> Option<Self> {
         let slot = link.slot()?;
-        Some(Self { stream: None, body: Body::default(), unsent: None, sent: Some(Vec::new()), slot })
+        Some(Self { stream: None, body: Body::default(), unsent: None, reset_reason: Reason::CANCEL, slot })
     }
 
-    /// What has gone of the body of a request that was not processed; none if that is more than is kept.
-    pub(in crate::http) fn take_sent(&mut self) -> Option<Vec<u8>> {
-        self.sent.take()
+    pub(in crate::http) fn set_reset_reason(&mut self, reason: Reason) {
+        self.reset_reason = reason;
+    }
+
+    /// Returns the session and the stream, once the request was sent.
+    pub(in crate::http) fn sent_stream(&self) -> Option<(&RefCell<Session>, StreamId)> {
+        self.stream.map(|stream| (self.slot.link().session(), stream))
     }
 
     /// The connection that it is a stream of.
@@ -90,13 +91,6 @@ impl Outbound {
         }
     }
 
-    fn keep(&mut self, bytes: &[u8]) {
-        match &mut self.sent {
-            Some(sent) if sent.len() + bytes.len() <= KEPT => sent.extend_from_slice(bytes),
-            sent => *sent = None,
-        }
-    }
-
     /// Ready when the head of the response, or of an interim one, is there.
     pub(in crate::http) fn poll_response(
         &mut self,
@@ -114,7 +108,6 @@ impl Outbound {
         drop(session);
         give_back(from);
         if !is_interim {
-            self.sent = None;
             self.slot.responded();
         }
         Poll::Ready(taken.map_err(io::Error::other))
@@ -125,8 +118,8 @@ impl Outbound {
         self.stream.is_none_or(|stream| self.slot.link().session().borrow().has_ended(stream))
     }
 
-    pub(in crate::http) fn ends_after(&mut self, count: u64) {
-        self.body.ends_after(count);
+    pub(in crate::http) fn body(&mut self) -> &mut Body {
+        &mut self.body
     }
 
     pub(in crate::http) fn end(&mut self, trailers: &Trailers) -> io::Result<()> {
@@ -169,7 +162,6 @@ impl AsyncWrite for Outbound {
         };
         let taken = taken?;
         this.slot.moves();
-        this.keep(&bytes[..taken]);
         Poll::Ready(Ok(taken))
     }
 
@@ -186,7 +178,10 @@ impl Drop for Outbound {
     fn drop(&mut self) {
         if let Some(stream) = self.stream {
             let mut session = self.slot.link().session().borrow_mut();
-            session.finish(stream, Reason::CANCEL);
+            if !session.has_ended(stream) {
+                self.slot.link().record_reset();
+            }
+            session.finish(stream, self.reset_reason);
             session.forget(stream.slot());
         }
     }

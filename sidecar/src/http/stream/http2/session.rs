@@ -4,16 +4,22 @@ use std::{
     cell::RefCell,
     collections::VecDeque,
     io,
+    sync::Arc,
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use http2::{Connection, Event, Head, Reason, ResetCause, StreamId};
 use tokio::{io::ReadBuf, time::Instant};
 
-use super::{broken::describe, fields};
-use crate::{
-    http::message::Trailers,
-    net::buffer::{Buffer, SMALL},
+use super::{
+    broken::describe,
+    data_queue::{DataQueue, has_memory_pressure},
+    fields,
+};
+use crate::http::{
+    message::Trailers,
+    metrics::{Guard, Guards},
 };
 
 /// Heads that one thread keeps for the next messages.
@@ -21,9 +27,6 @@ const SPARE: usize = 64;
 
 /// Interim responses that wait for the sender of the request. Others that come meanwhile are left out.
 const MOST_INTERIM: usize = 16;
-
-/// More than any window lets come.
-const MOST_DATA: usize = 2 << 20;
 
 thread_local! {
     static HEADS: RefCell<Vec<Head>> = const { RefCell::new(Vec::new()) };
@@ -41,6 +44,9 @@ pub(in crate::http) struct Session {
     faults: u32,
     /// Why nothing more comes.
     broken: Option<(io::ErrorKind, String)>,
+    guards: Arc<Guards>,
+    /// The peer's address, for the log.
+    peer: String,
 }
 
 /// What has come for a stream.
@@ -49,7 +55,7 @@ struct Arrived {
     stream: Option<StreamId>,
     /// Each with whether it is all that comes.
     heads: VecDeque<(Head, bool)>,
-    data: Option<Buffer>,
+    data: DataQueue,
     trailers: Option<io::Result<Trailers>>,
     ended: bool,
     reset: Option<(Reason, ResetCause)>,
@@ -57,12 +63,14 @@ struct Arrived {
 }
 
 impl Session {
-    pub(in crate::http) fn new(connection: Connection) -> Self {
-        Self { connection, arrived: Vec::new(), head: Head::default(), writer: None, faults: 0, broken: None }
+    pub(in crate::http) fn new(connection: Connection, guards: Arc<Guards>, peer: String) -> Self {
+        let head = Head::default();
+        Self { connection, arrived: Vec::new(), head, writer: None, faults: 0, broken: None, guards, peer }
     }
 
     /// Begins a turn of the connection's task.
     pub(in crate::http) fn begin(&mut self, now: Instant) -> Result<(), http2::Error> {
+        self.connection.set_memory_pressure(has_memory_pressure());
         self.connection.begin(now.into_std())
     }
 
@@ -73,7 +81,20 @@ impl Session {
                 return Ok(Some(request));
             }
         }
+        if self.connection.take_refused() {
+            self.guards.report(Guard::MaxStreams, &self.peer);
+        }
         Ok(None)
+    }
+
+    /// Counts and logs the error that has closed the connection.
+    pub(in crate::http) fn report(&self, error: &http2::Error) {
+        self.guards.report(error.into(), format_args!("{} ({error})", self.peer));
+    }
+
+    /// Frees the state of all slots. No stream may be open.
+    pub(in crate::http) fn trim(&mut self) {
+        self.arrived = Vec::new();
     }
 
     fn take(&mut self, event: Event<'_>) -> Option<StreamId> {
@@ -97,11 +118,13 @@ impl Session {
                 let is_interim = (100..200).contains(&head.status());
                 if !is_interim || arrived.heads.len() < MOST_INTERIM {
                     arrived.heads.push_back((head, end));
+                } else {
+                    self.guards.report(Guard::InterimResponses, &self.peer);
                 }
                 arrived.ended = end;
             }
             Event::Data { data, end, .. } => {
-                arrived.push(data);
+                arrived.data.push(data);
                 arrived.ended = end;
             }
             Event::Trailers { .. } => {
@@ -109,7 +132,11 @@ impl Session {
                 arrived.ended = true;
             }
             Event::Reset { reason, cause, .. } => {
-                self.faults += u32::from(cause == ResetCause::Fault);
+                self.faults += u32::from(matches!(cause, ResetCause::Fault | ResetCause::HeaderSize));
+                if cause == ResetCause::HeaderSize {
+                    self.guards.report(Guard::HeaderSize, &self.peer);
+                    self.head.trim();
+                }
                 arrived.reset = Some((reason, cause));
             }
             Event::Room { .. } | Event::GoAway { .. } => {}
@@ -128,7 +155,7 @@ impl Session {
         let arrived = &mut self.arrived[stream.slot()];
         arrived.stream = Some(stream);
         arrived.heads.clear();
-        (arrived.data, arrived.trailers, arrived.ended, arrived.reset) = (None, None, false, None);
+        (arrived.trailers, arrived.ended, arrived.reset) = (None, false, None);
     }
 
     /// A head has come for a slot.
@@ -151,18 +178,41 @@ impl Session {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let arrived = &mut self.arrived[stream.slot()];
-        if let Some(data) = &mut arrived.data {
-            let count = data.filled().len().min(buffer.remaining());
-            buffer.put_slice(&data.filled()[..count]);
-            data.consume(count);
-            if data.is_empty() {
-                arrived.data = None;
-            }
+        if !arrived.data.is_empty() {
+            let count = arrived.data.read(buffer);
             self.connection.taken(stream, count);
             self.stir();
             return Poll::Ready(Ok(()));
         }
         if arrived.ended { Poll::Ready(Ok(())) } else { self.poll_over(stream, context).map(Err) }
+    }
+
+    /// Returns `true` once the peer has ended a stream and all of its data was read.
+    pub(in crate::http) fn is_drained(&self, stream: StreamId) -> bool {
+        let arrived = &self.arrived[stream.slot()];
+        arrived.ended && arrived.data.is_empty()
+    }
+
+    /// Ready when the peer has ended a stream whose announced length was read.
+    pub(in crate::http) fn poll_end(
+        &mut self,
+        stream: StreamId,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.is_drained(stream) { Poll::Ready(Ok(())) } else { self.poll_over(stream, context).map(Err) }
+    }
+
+    /// Returns the error code with which the peer has reset a stream.
+    pub(in crate::http) fn peer_reset(&self, stream: StreamId) -> Option<Reason> {
+        let (reason, cause) = self.arrived[stream.slot()].reset?;
+        (cause == ResetCause::Peer).then_some(reason)
+    }
+
+    /// See [`Connection::probe`].
+    pub(in crate::http) fn probe(&mut self, period: Duration) -> bool {
+        let is_alive = self.connection.probe(Instant::now().into_std(), period);
+        self.stir();
+        is_alive
     }
 
     /// Nothing more comes on a stream.
@@ -186,11 +236,11 @@ impl Session {
             return Poll::Ready(Err(error));
         }
         let count = self.connection.send_data(stream, bytes, end);
+        self.stir();
         if count == 0 && !bytes.is_empty() {
             self.wait(stream.slot(), context);
             return Poll::Pending;
         }
-        self.stir();
         Poll::Ready(Ok(count))
     }
 
@@ -226,7 +276,7 @@ impl Session {
     /// Is done with a stream. Unless both sides have ended it, the peer gets the reason.
     pub(super) fn finish(&mut self, stream: StreamId, reason: Reason) {
         self.connection.finish(stream, reason);
-        self.arrived[stream.slot()].data = None;
+        self.arrived[stream.slot()].data.clear();
         self.stir();
     }
 
@@ -235,9 +285,10 @@ impl Session {
         self.arrived[slot].waker = None;
     }
 
-    /// Has what is in the output written.
+    /// Wakes the connection's task if there is output to write or a stream to schedule.
     pub(super) fn stir(&mut self) {
-        if let Some(writer) = self.writer.take_if(|_| !self.connection.output().is_empty()) {
+        let has_work = |_: &mut Waker| !self.connection.output().is_empty() || self.connection.has_news();
+        if let Some(writer) = self.writer.take_if(has_work) {
             writer.wake();
         }
     }
@@ -274,20 +325,4 @@ pub(super) fn give_back(mut head: Head) {
             heads.push(head);
         }
     });
-}
-
-impl Arrived {
-    fn push(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            let data = self.data.get_or_insert_with(|| Buffer::take(SMALL));
-            if !data.make_room(MOST_DATA) {
-                return;
-            }
-            let spare = data.spare();
-            let count = bytes.len().min(spare.len());
-            spare[..count].copy_from_slice(&bytes[..count]);
-            data.added(count);
-            bytes = &bytes[count..];
-        }
-    }
 }

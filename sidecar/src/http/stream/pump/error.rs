@@ -1,8 +1,8 @@
 //! Why bodies break off.
 
-use std::{io, time::Duration};
+use std::io;
 
-use crate::http::message::BadChunks;
+use crate::http::{message::BadChunks, settings::ExpiredTimeout};
 
 /// Why a body did not come to its end, by whose fault.
 #[derive(Debug, thiserror::Error)]
@@ -11,8 +11,12 @@ pub(in crate::http) enum PumpError {
     Source(io::Error),
     #[error("writing failed: {0}")]
     Sink(io::Error),
-    #[error("the request was to be over after {0:?}")]
-    Overdue(Duration),
+    #[error("the request did not complete within {0}")]
+    Overdue(ExpiredTimeout),
+    #[error("the client sent or read nothing for {0}")]
+    ClientIdle(ExpiredTimeout),
+    #[error("the backend sent nothing for {0}")]
+    BackendIdle(ExpiredTimeout),
     #[error("the connection ended in the middle of the body")]
     CutShort,
     /// Only the end of the connection marks the end of this body, and over TLS an attacker on the network can cause that.

@@ -13,6 +13,7 @@ impl Pump {
         source: &mut BufferedStream,
         most: usize,
     ) -> Poll<Result<&[u8], PumpError>> {
+        self.rewind();
         self.coding.decodes = self.comes_in_chunks;
         loop {
             let input = source.input();
@@ -21,7 +22,7 @@ impl Pump {
             if self.again.len() > most {
                 return Poll::Ready(Err(PumpError::TooLarge(most as u64)));
             }
-            if self.is_read() {
+            if self.is_read() || self.awaits_trailers() {
                 return Poll::Ready(Ok(&self.again));
             }
             if self.coding.decodes {

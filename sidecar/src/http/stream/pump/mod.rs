@@ -5,6 +5,7 @@ mod both;
 mod copy;
 mod error;
 mod gather;
+mod replay;
 mod sink;
 mod source;
 mod splice;
@@ -16,7 +17,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use self::both::Both;
+use self::{both::Both, replay::ReplayBuffer};
 pub(in crate::http) use self::{copy::BodyCopy, error::PumpError};
 use super::buffered_stream::BufferedStream;
 use crate::{
@@ -34,6 +35,10 @@ pub(in crate::http) struct Pump {
     rest: Rest,
     /// The source sends the body in chunks.
     comes_in_chunks: bool,
+    /// The source is an HTTP/2 stream.
+    comes_in_frames: bool,
+    /// Both sides are HTTP/2 streams, on which trailers may follow a body of known length.
+    is_http2: bool,
     coding: Coding,
     /// Bytes at the front of the source's input that belong to the body, or of its coding, and may go out.
     ready: usize,
@@ -54,6 +59,8 @@ pub(in crate::http) struct Pump {
     keeps: bool,
     /// Bytes of the body that left the source in an earlier try, and go first.
     again: Vec<u8>,
+    /// The bytes sent in this try, or `None` if they are not retained.
+    replay: Option<ReplayBuffer>,
     /// The end of the body, taken over from a source that is needed no more.
     tail: Option<Buffer>,
     /// The source has sent more than the body.
@@ -73,6 +80,8 @@ enum Rest {
     UntilClose,
     /// Until its stream ends, which cannot be taken for a break.
     Stream,
+    /// The announced length was read, and the end of the stream is still to come.
+    Trailers,
     Nothing,
 }
 
@@ -99,6 +108,8 @@ impl Pump {
         };
         Self {
             comes_in_chunks: matches!(rest, Rest::Chunks(_)),
+            comes_in_frames: source.transport.is_http2_stream(),
+            is_http2: false,
             rest,
             coding: Coding { decodes: false, encodes: false, chunked: false },
             ready: 0,
@@ -111,6 +122,7 @@ impl Pump {
             until_close: 0,
             keeps: false,
             again: Vec::new(),
+            replay: None,
             tail: None,
             surplus: false,
             trailers: Trailers::default(),
@@ -125,26 +137,15 @@ impl Pump {
         self
     }
 
-    /// The same for a body that another sink was sent before, which did not process it. `again` is all that it has got.
-    pub(in crate::http) fn aim_again(&mut self, framing: Framing, sink: &BufferedStream, again: Vec<u8>) {
-        self.take_back(again);
+    /// Like [`Pump::toward`], for each try of a request. The body starts from its first byte.
+    pub(in crate::http) fn restart(&mut self, framing: Framing, sink: &BufferedStream) {
+        self.rewind();
         self.aim(framing, sink);
-    }
-
-    /// Has these bytes go first: an earlier sink got them, and did not process them.
-    pub(in crate::http) fn take_back(&mut self, mut again: Vec<u8>) {
-        self.moved = self.moved.saturating_sub(again.len() as u64);
-        again.append(&mut self.again);
-        self.again = again;
     }
 
     fn aim(&mut self, framing: Framing, sink: &BufferedStream) {
         let chunked = framing == Framing::Chunked && !sink.is_framed();
-        if self.comes_in_chunks && !self.coding.decodes && self.moved == 0 {
-            // They may have been looked at, but nothing was taken.
-            self.rest = Rest::Chunks(if self.keeps { Chunks::default() } else { Chunks::lenient() });
-            self.ready = 0;
-        }
+        self.is_http2 = self.comes_in_frames && sink.transport.is_http2_stream();
         // Chunks that were taken apart cannot go on as they came, and a copy has none.
         let as_it_is = self.comes_in_chunks && chunked && !self.coding.decodes && self.copy.is_none();
         self.coding =
@@ -183,7 +184,7 @@ impl Pump {
             Rest::Chunks(_) => Rest::Chunks(Chunks::default()),
             rest => rest,
         };
-        Self { keeps: true, rest, ..self }
+        Self { keeps: true, rest, replay: Some(ReplayBuffer::default()), ..self }
     }
 
     /// Fails before bytes that make the body larger than this.
@@ -206,23 +207,38 @@ impl Pump {
         self.surplus
     }
 
-    /// All that came has gone out, and the end can be passed to the sink.
-    pub(in crate::http) fn is_between_chunks(&self) -> bool {
-        let between = match &self.rest {
-            Rest::Chunks(chunks) => chunks.is_between(),
-            Rest::Stream => true,
-            Rest::Length(_) | Rest::UntilClose | Rest::Nothing => false,
-        };
-        between && self.ready == 0 && self.again.is_empty()
+    /// Returns `false` if the body is in chunks that pass unchanged, with their trailers.
+    pub(in crate::http) fn parses_trailers(&self) -> bool {
+        !self.comes_in_chunks || self.coding.decodes
     }
 
-    /// Ends the body for the sink with these trailers, whatever else the source would have sent.
+    /// Returns the trailers, once the body was read.
+    pub(in crate::http) fn trailers(&self) -> &Trailers {
+        &self.trailers
+    }
+
+    /// Returns `true` if the body has its announced length, and only the end of its stream is missing.
+    pub(in crate::http) fn awaits_trailers(&self) -> bool {
+        matches!(self.rest, Rest::Trailers)
+    }
+
+    /// Returns `true` if the sink gets chunks, and the next byte written to it begins the size of one.
+    pub(in crate::http) fn is_between_chunks(&self) -> bool {
+        let is_between =
+            self.coding.encodes || matches!(&self.rest, Rest::Chunks(chunks) if chunks.is_between());
+        self.coding.chunked && is_between && self.ready == 0 && self.again.is_empty()
+    }
+
+    /// Ends the body for the sink with these trailers, and drops what the sink has not taken. The sink must be an HTTP/2
+    /// stream or [between chunks](Pump::is_between_chunks).
     pub(in crate::http) fn end_with(
         &mut self,
         trailers: Trailers,
         sink: &mut BufferedStream,
     ) -> io::Result<()> {
         (self.rest, self.trailers) = (Rest::Nothing, trailers);
+        self.ready = 0;
+        sink.defer_end();
         self.finish(sink)
     }
 
@@ -265,6 +281,9 @@ impl Pump {
                     copy.is_held_up();
                 }
                 let taken = ready!(sent).map_err(PumpError::Sink)?;
+                if self.keeps {
+                    replay::retain(&mut self.replay, &body[..taken]);
+                }
                 source.consume(taken);
                 self.took(taken, sink);
                 if self.ready == 0 {
@@ -282,11 +301,18 @@ impl Pump {
             if self.finished {
                 return Poll::Ready(Ok(()));
             }
+            if self.awaits_trailers() {
+                ready!(source.transport.poll_stream_end(context)).map_err(PumpError::Source)?;
+                self.end(source)?;
+                continue;
+            }
             if self.is_spliced(source, sink) {
+                self.replay = None;
                 ready!(self.poll_splice(context, source, sink))?;
                 continue;
             }
-            let size = if self.is_long() { LARGE } else { SMALL };
+            // Between two HTTP/2 streams a large buffer saves no system call.
+            let size = if !self.is_http2 && self.is_long() { LARGE } else { SMALL };
             match ready!(source.poll_fill(context, size, size)) {
                 Ok(0) => self.end(source)?,
                 Ok(_) => {}
@@ -302,7 +328,7 @@ impl Pump {
         match self.rest {
             Rest::Length(left) => left > SMALL as u64 * 2,
             Rest::Chunks(_) | Rest::UntilClose | Rest::Stream => self.moved > LARGE as u64,
-            Rest::Nothing => false,
+            Rest::Trailers | Rest::Nothing => false,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use super::Pump;
+use super::{Pump, replay};
 use crate::http::stream::buffered_stream::BufferedStream;
 
 impl Pump {
@@ -48,7 +48,11 @@ impl Pump {
             write_size(sink.output.bytes(), self.again.len());
             self.begun = true;
         }
+        if self.is_http2 {
+            sink.defer_end();
+        }
         let taken = ready!(sink.poll_send(context, &self.again))?;
+        replay::retain(&mut self.replay, &self.again[..taken]);
         self.again.drain(..taken);
         self.moved += taken as u64;
         if self.again.is_empty() && std::mem::take(&mut self.begun) {
@@ -64,6 +68,8 @@ impl Pump {
         }
         if self.is_read() && self.trailers.is_empty() {
             sink.ends_after(count);
+        } else if self.is_http2 {
+            sink.defer_end();
         }
     }
 

@@ -26,6 +26,13 @@ impl Pump {
         loop {
             self.mend(source, sink)?;
             self.scan(source)?;
+            // The sink can learn with the last bytes that they are the last.
+            if self.comes_in_frames
+                && matches!(self.rest, Rest::Stream | Rest::Trailers)
+                && source.transport.is_drained()
+            {
+                return self.end(source);
+            }
             let next = source.input().get(self.ready);
             let is_flawed = matches!(&self.rest, Rest::Chunks(chunks) if chunks.flaw(next).is_some());
             // What is to be mended waits until all before it has gone.
@@ -103,7 +110,7 @@ impl Pump {
             return Ok(());
         }
         match &mut self.rest {
-            Rest::Nothing => {}
+            Rest::Trailers | Rest::Nothing => {}
             Rest::Length(left) => {
                 let length = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());
                 self.ready += length;
@@ -112,7 +119,7 @@ impl Pump {
                     copy.push(&input[..length]);
                 }
                 if *left == 0 {
-                    self.rest = Rest::Nothing;
+                    self.rest = if self.is_http2 { Rest::Trailers } else { Rest::Nothing };
                 }
             }
             Rest::UntilClose => self.ready += input.len(),
@@ -144,7 +151,9 @@ impl Pump {
     pub(super) fn end(&mut self, source: &mut BufferedStream) -> Result<(), PumpError> {
         match self.rest {
             Rest::UntilClose => {}
-            Rest::Stream => self.trailers = source.take_trailers().map_err(PumpError::Source)?,
+            Rest::Stream | Rest::Trailers => {
+                self.trailers = source.take_trailers().map_err(PumpError::Source)?
+            }
             Rest::Length(_) | Rest::Chunks(_) | Rest::Nothing => return Err(PumpError::CutShort),
         }
         self.rest = Rest::Nothing;

@@ -64,20 +64,28 @@ async fn a_body_that_ends_with_its_connection_gets_chunks() {
 }
 
 #[tokio::test]
-async fn a_body_goes_again_to_a_sink_that_wants_it_otherwise() {
-    for gone in 0..=5 {
+async fn chunked_body_restarts_from_any_byte() {
+    const TEXT: &[u8] = b"5;x=y\r\nabcde\r\n2\r\nfg\r\n0\r\nX: 1\r\n\r\n";
+    for gone in 0..=TEXT.len() {
         let ((mut source, mut sender), (mut sink, mut receiver)) = (stream(), stream());
         let mut pump = Pump::new(Framing::Chunked, &source).keeping();
-        sender.write_all(b"5\r\nabcde\r\n2\r\nfg\r\n0\r\nX: 1\r\n\r\n").await.unwrap();
-        // Another sink has had some of it.
-        pump.coding.decodes = true;
-        poll_fn(|context| source.poll_fill(context, SMALL, SMALL)).await.unwrap();
-        pump.decode(&mut source).unwrap();
-        source.consume(gone);
-        pump.took(gone, &mut sink);
-        pump.aim_again(Framing::Chunked, &sink, b"abcde"[..gone].to_vec());
+        sender.write_all(&TEXT[..gone]).await.unwrap();
+        while source.input().len() < gone {
+            poll_fn(|context| source.poll_fill(context, SMALL, SMALL)).await.unwrap();
+        }
+        // Two earlier tries have got all that the client had sent by then.
+        for _ in 0..2 {
+            let (mut failed, _open) = stream();
+            pump.restart(Framing::Chunked, &failed);
+            until("the try has it", || {
+                !is_pending(&mut pump, &mut source, &mut failed) || !pump.waits_for(&failed)
+            })
+            .await;
+        }
+        sender.write_all(&TEXT[gone..]).await.unwrap();
+        assert!(pump.can_rewind());
+        pump.restart(Framing::Chunked, &sink);
         poll_fn(|context| pump.poll(context, &mut source, &mut sink)).await.unwrap();
-        assert_eq!(pump.moved(), 7);
         drop(sink);
         let mut received = Vec::new();
         receiver.read_to_end(&mut received).await.unwrap();
@@ -167,7 +175,8 @@ async fn a_body_is_gathered_with_what_another_sink_has_given_back() {
         if framing == Framing::Length(5) {
             pump.rest = Rest::Length(3);
         }
-        pump.take_back(b"ab".to_vec());
+        replay::retain(&mut pump.replay, b"ab");
+        pump.coding.decodes = true;
         sender.write_all(rest.as_bytes()).await.unwrap();
         let gathered =
             poll_fn(|context| pump.poll_gather(context, &mut source, 5).map(|body| body.unwrap().to_vec()));

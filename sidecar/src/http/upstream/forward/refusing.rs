@@ -6,6 +6,7 @@ use crate::http::reply::Refusal;
 impl Forward<'_> {
     /// All have as many requests as they may.
     pub(super) fn full(&self) -> NoResponse {
+        self.client.context.is_unprocessed.set(self.tries.is_first());
         NoResponse::Refused(Refusal::Full { listener: self.upstream.listener.to_string() })
     }
 
@@ -24,6 +25,7 @@ impl Forward<'_> {
     }
 
     pub(super) fn refusal(&self) -> NoResponse {
+        self.client.context.is_unprocessed.set(self.tries.is_first());
         let listener = self.upstream.listener.to_string();
         if self.tries.is_empty() || self.tries.goes_round() && self.tries.is_first() {
             let backends = self.upstream.backends();

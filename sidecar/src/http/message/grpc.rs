@@ -1,0 +1,143 @@
+//! The parts of gRPC over HTTP/2 that a proxy reads: status and timeout.
+
+use std::time::Duration;
+
+use http2::Reason;
+
+use super::{RequestHead, ResponseHead, Trailers};
+
+/// Name of each status code, and the HTTP status that `google.rpc.Code` gives as its equivalent.
+const CODES: [(&str, u16); 17] = [
+    ("OK", 200),
+    ("CANCELLED", 499),
+    ("UNKNOWN", 500),
+    ("INVALID_ARGUMENT", 400),
+    ("DEADLINE_EXCEEDED", 504),
+    ("NOT_FOUND", 404),
+    ("ALREADY_EXISTS", 409),
+    ("PERMISSION_DENIED", 403),
+    ("RESOURCE_EXHAUSTED", 429),
+    ("FAILED_PRECONDITION", 400),
+    ("ABORTED", 409),
+    ("OUT_OF_RANGE", 400),
+    ("UNIMPLEMENTED", 501),
+    ("INTERNAL", 500),
+    ("UNAVAILABLE", 503),
+    ("DATA_LOSS", 500),
+    ("UNAUTHENTICATED", 401),
+];
+
+/// The result of a gRPC call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct GrpcStatus(u8);
+
+impl GrpcStatus {
+    pub(crate) const COUNT: usize = CODES.len();
+
+    pub(crate) const OK: Self = Self(0);
+    pub(crate) const CANCELLED: Self = Self(1);
+    pub(crate) const UNKNOWN: Self = Self(2);
+    pub(crate) const DEADLINE_EXCEEDED: Self = Self(4);
+    pub(crate) const PERMISSION_DENIED: Self = Self(7);
+    pub(crate) const RESOURCE_EXHAUSTED: Self = Self(8);
+    pub(crate) const UNIMPLEMENTED: Self = Self(12);
+    pub(crate) const INTERNAL: Self = Self(13);
+    pub(crate) const UNAVAILABLE: Self = Self(14);
+    pub(crate) const UNAUTHENTICATED: Self = Self(16);
+
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        (0..Self::COUNT as u8).map(Self)
+    }
+
+    /// Parses the value of `grpc-status`. Like gRPC's clients, it treats anything undefined as UNKNOWN.
+    fn parse(value: &[u8]) -> Self {
+        let number = str::from_utf8(value).ok().and_then(|text| text.parse::<u8>().ok());
+        number.filter(|number| usize::from(*number) < Self::COUNT).map_or(Self::UNKNOWN, Self)
+    }
+
+    /// Returns the status that a client reports for a stream that was reset with this error code.
+    pub(crate) fn from_reset(reason: Reason) -> Self {
+        match reason {
+            Reason::CANCEL => Self::CANCELLED,
+            Reason::REFUSED_STREAM => Self::UNAVAILABLE,
+            Reason::ENHANCE_YOUR_CALM => Self::RESOURCE_EXHAUSTED,
+            Reason::INADEQUATE_SECURITY => Self::PERMISSION_DENIED,
+            _ => Self::INTERNAL,
+        }
+    }
+
+    pub(crate) fn number(self) -> u8 {
+        self.0
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        CODES[usize::from(self.0)].0
+    }
+
+    /// Returns the equivalent HTTP status, by which the call counts as a success, a client error or a server error.
+    pub(crate) fn http_status(self) -> u16 {
+        CODES[usize::from(self.0)].1
+    }
+}
+
+impl RequestHead {
+    /// Returns the time that the client of a gRPC call allows for it.
+    pub(crate) fn grpc_timeout(&self) -> Option<Duration> {
+        let (unit, digits) = self.fields.get("grpc-timeout")?.split_last()?;
+        let count = u64::from(str::from_utf8(digits).ok()?.parse::<u32>().ok()?);
+        match unit {
+            b'H' => Some(Duration::from_secs(count * 3600)),
+            b'M' => Some(Duration::from_secs(count * 60)),
+            b'S' => Some(Duration::from_secs(count)),
+            b'm' => Some(Duration::from_millis(count)),
+            b'u' => Some(Duration::from_micros(count)),
+            b'n' => Some(Duration::from_nanos(count)),
+            _ => None,
+        }
+    }
+}
+
+impl ResponseHead {
+    /// Returns the status of a call that ended without response headers of its own (Trailers-Only).
+    pub(crate) fn grpc_status(&self) -> Option<GrpcStatus> {
+        self.fields.get("grpc-status").map(GrpcStatus::parse)
+    }
+}
+
+impl Trailers {
+    pub(crate) fn grpc_status(&self) -> Option<GrpcStatus> {
+        let field = self.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"grpc-status"));
+        field.map(|(_, value)| GrpcStatus::parse(value))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn post(name: &str, value: &str) -> RequestHead {
+        let mut request = RequestHead::default();
+        request.parse(format!("POST / HTTP/1.1\r\nHost: a\r\n{name}: {value}\r\n\r\n").as_bytes()).unwrap();
+        request
+    }
+
+    #[test]
+    fn undefined_status_is_unknown() {
+        let parsed =
+            ["0", "16", "17", "-1", "", "ok"].map(|value| GrpcStatus::parse(value.as_bytes()).name());
+        assert_eq!(parsed, ["OK", "UNAUTHENTICATED", "UNKNOWN", "UNKNOWN", "UNKNOWN", "UNKNOWN"]);
+    }
+
+    #[test]
+    fn grpc_web_is_not_a_grpc_call() {
+        let types = ["application/grpc", "application/grpc+proto", "application/grpc-web", "text/plain"];
+        assert_eq!(types.map(|name| post("content-type", name).is_grpc_call), [true, true, false, false]);
+    }
+
+    #[test]
+    fn parses_timeouts() {
+        let micros = ["2H", "3M", "4S", "200m", "7u", "9000n", "5", "m", "1x"]
+            .map(|value| post("grpc-timeout", value).grpc_timeout().map_or(0, |timeout| timeout.as_micros()));
+        assert_eq!(micros, [7_200_000_000, 180_000_000, 4_000_000, 200_000, 7, 9, 0, 0, 0]);
+    }
+}

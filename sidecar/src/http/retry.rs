@@ -1,0 +1,106 @@
+//! The retry policy of a listener or a route: which requests may be sent again after a backend has received them.
+
+use std::time::Duration;
+
+use crds::config;
+
+use super::message::{GrpcStatus, RequestHead};
+
+const DEFAULT_ATTEMPTS: usize = 2;
+
+/// The backoff grows to this multiple of its configured value.
+const MAX_BACKOFF_FACTOR: u32 = 10;
+
+#[derive(Debug, Default)]
+pub(super) struct RetryPolicy(config::RetryPolicy);
+
+impl RetryPolicy {
+    /// Returns the policy of a route, whose unset fields are those of its listener.
+    pub(super) fn new(listener: &config::RetryPolicy, route: Option<&config::RetryPolicy>) -> Self {
+        let route = route.cloned().unwrap_or_default();
+        let listener = listener.clone();
+        Self(config::RetryPolicy {
+            attempts: route.attempts.or(listener.attempts),
+            codes: route.codes.or(listener.codes),
+            grpc_codes: route.grpc_codes.or(listener.grpc_codes),
+            methods: route.methods.or(listener.methods),
+            backoff: route.backoff.or(listener.backoff),
+        })
+    }
+
+    /// Returns the number of retries after the first try.
+    pub(super) fn attempts(&self) -> usize {
+        self.0.attempts.map_or(DEFAULT_ATTEMPTS, |attempts| attempts as usize)
+    }
+
+    /// Returns `true` if a retry may go to a backend that has already failed the request, when there is no other.
+    pub(super) fn allows_same_backend(&self) -> bool {
+        self.0 != config::RetryPolicy::default()
+    }
+
+    /// Returns `true` if the request may be retried after a broken connection, a timeout or a retryable HTTP status.
+    pub(super) fn allows(&self, request: &RequestHead) -> bool {
+        // A gRPC client sees all of those failures as UNAVAILABLE.
+        request.is_grpc_call && self.retries_grpc_status(GrpcStatus::UNAVAILABLE)
+            || self.allows_method(request)
+    }
+
+    /// Like [`Self::allows`], for a stream that the backend has reset. A gRPC client sees that as `status`.
+    pub(super) fn allows_after_reset(&self, request: &RequestHead, status: GrpcStatus) -> bool {
+        request.is_grpc_call && self.retries_grpc_status(status) || self.allows_method(request)
+    }
+
+    fn allows_method(&self, request: &RequestHead) -> bool {
+        match &self.0.methods {
+            None => request.is_replayable(),
+            Some(methods) => {
+                let is_listed = methods.iter().any(|method| method.as_bytes() == request.method());
+                is_listed && !request.upgrade && !request.connection_auth
+            }
+        }
+    }
+
+    /// Returns `true` if a status causes a retry. `is_unavailable` decides if no codes are configured.
+    pub(super) fn retries_status(&self, status: u16, is_unavailable: bool) -> bool {
+        self.0.codes.as_ref().map_or(is_unavailable, |codes| codes.contains(&status))
+    }
+
+    pub(super) fn retries_grpc_status(&self, status: GrpcStatus) -> bool {
+        self.0.grpc_codes.iter().flatten().any(|code| code.number() == status.number())
+    }
+
+    /// Returns the delay before a retry, the first of which has number 1. `jitter` is between 0 and 1.
+    pub(super) fn backoff(&self, retry: usize, jitter: f64) -> Option<Duration> {
+        let base = self.0.backoff?.as_std();
+        let factor = 2u32.saturating_pow(retry.saturating_sub(1) as u32);
+        Some(base.saturating_mul(factor).mul_f64(1.0 + jitter / 2.0).min(base * MAX_BACKOFF_FACTOR))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn config(value: Value) -> config::RetryPolicy {
+        serde_json::from_value(value).unwrap()
+    }
+
+    #[test]
+    fn route_inherits_unset_fields() {
+        let listener = config(json!({"attempts": 5, "codes": [500]}));
+        let policy = RetryPolicy::new(&listener, Some(&config(json!({"codes": [429]}))));
+        assert_eq!(policy.attempts(), 5);
+        assert!(policy.retries_status(429, false) && !policy.retries_status(500, true));
+    }
+
+    #[test]
+    fn backoff_doubles_up_to_a_limit() {
+        let policy = RetryPolicy::new(&config(json!({"backoff": "100ms"})), None);
+        let delays = |jitter| [1, 2, 3, 4, 5].map(|retry| policy.backoff(retry, jitter).unwrap().as_millis());
+        assert_eq!(delays(0.0), [100, 200, 400, 800, 1000]);
+        assert_eq!(delays(1.0), [150, 300, 600, 1000, 1000]);
+        assert_eq!(RetryPolicy::default().backoff(1, 0.5), None);
+    }
+}
