@@ -1,6 +1,10 @@
 //! The reference of metrics against a sidecar that runs.
 
-use std::{collections::BTreeSet, net::SocketAddr};
+use std::{
+    collections::BTreeSet,
+    io::Write,
+    net::{SocketAddr, TcpStream},
+};
 
 use crds::metrics::Metric;
 use sidecar::reference;
@@ -69,10 +73,13 @@ fn the_reference_has_every_family_and_every_label_of_a_running_sidecar() {
     sidecar.wait_ready();
     let plain = SocketAddr::from(([127, 0, 0, 1], plain));
     assert_eq!(get(plain, "/"), Some((200, "up".to_owned())));
+    let mut caller = TcpStream::connect(plain).unwrap();
+    caller.write_all(b"POST /Get HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\r\n").unwrap();
     let was_down = format!("last_down_seconds{{listener=\"plain\",site=\"s\",backend=\"{down}\"}}");
-    let page = retry("a backend that was down, and a copy of the request", || {
+    let page = retry("a backend that was down, a copy of the request, and a gRPC call", || {
         let (_, page) = get(sidecar.admin, "/metrics")?;
-        (page.contains(&was_down) && page.contains("sidecar_http_mirrored_requests_total{")).then_some(page)
+        let series = [&*was_down, "sidecar_http_mirrored_requests_total{", "sidecar_http_grpc_calls_total{"];
+        series.iter().all(|series| page.contains(series)).then_some(page)
     });
     let (_, sidekicks) = get(plain, "/.prometheus/metrics").unwrap();
 
