@@ -5,6 +5,7 @@
 
 mod connection;
 mod goodbye;
+mod grpc_end;
 mod http1;
 mod http2;
 mod listener;

@@ -11,14 +11,15 @@ use http2::Reason;
 
 use super::{
     goodbye::Next,
+    grpc_end,
     tunnel::tunnel,
     worker::{HttpWorker, Inflight},
 };
 use crate::{
     balance::Outcome,
     http::{
-        message::{Edits, Framing, GrpcStatus, RequestHead, ResponseHead},
-        reply::{self, Cause},
+        message::{Edits, Framing, RequestHead, ResponseHead},
+        reply::Cause,
         stream::{BufferedStream, NextOutput, PeerReset, Pump, PumpError, Upload, UploadError},
         upstream::{Call, Client, Exchange, Progress, Resume, Resumed, forward},
     },
@@ -70,7 +71,7 @@ pub(super) async fn relay(
     exchange.count(upload, download.received());
     client.context.moved(upload.bytes(), download.received());
     if exchange.is_grpc_call() {
-        let status = grpc_status(&received, response, &download);
+        let status = grpc_end::status(&received, response, &download);
         exchange.end_call(status);
         client.context.grpc_status.set(Some(status));
     }
@@ -81,8 +82,10 @@ pub(super) async fn relay(
             return Next::Gone;
         }
         Err(error) if request.is_grpc() && framing == Framing::Chunked => {
-            let is_last = close || private;
-            return Box::pin(fail_call(client, upload, &mut download, exchange, &error, is_last)).await;
+            if let Err(next) = grpc_end::fail(client, &mut download, exchange, &error) {
+                return next;
+            }
+            return end(client, &mut download, upload.is_complete(), close || private).await;
         }
         Err(PumpError::ClientIdle(_)) => return Next::Gone,
         // Everything that arrived is passed to the client, and a reset shows it that the body may be incomplete.
@@ -100,12 +103,12 @@ pub(super) async fn relay(
             return Next::Abort;
         }
         Err(error) => {
-            broke_off(&exchange, &error);
+            exchange.record_break(&error);
             // On the heap as what is rare, so that every other request is smaller.
             let resumed = resume(worker, client, upload, &mut download, exchange, call, response);
             let Some(resumed) = Box::pin(resumed).await else {
                 client.context.caused_by("BackendBroke");
-                if let Some(PeerReset(reason)) = backend_reset(&error) {
+                if let Some(PeerReset(reason)) = error.source_reset() {
                     client.stream.transport.reset(reason);
                 }
                 return Next::Abort;
@@ -121,83 +124,6 @@ pub(super) async fn relay(
     client.private = own.filter(|_| private);
     let close = close || private && client.private.is_none();
     end(client, &mut download, taken, close).await
-}
-
-/// Returns the status with which a gRPC call ends for its client.
-fn grpc_status(received: &Result<(), PumpError>, response: &ResponseHead, download: &Pump) -> GrpcStatus {
-    match received {
-        Ok(()) => {
-            // Trailers that pass from HTTP/1.1 to HTTP/1.1 are not parsed. Otherwise a missing status is an error.
-            let missing = if download.parses_trailers() { GrpcStatus::UNKNOWN } else { GrpcStatus::OK };
-            download.trailers().grpc_status().or_else(|| response.grpc_status()).unwrap_or(missing)
-        }
-        Err(error) => error_status(error),
-    }
-}
-
-fn error_status(error: &PumpError) -> GrpcStatus {
-    match (error, backend_reset(error)) {
-        (_, Some(PeerReset(reason))) => GrpcStatus::from_reset(reason),
-        (PumpError::Sink(_), _) => GrpcStatus::CANCELLED,
-        (PumpError::TooLarge(_), _) => GrpcStatus::RESOURCE_EXHAUSTED,
-        (PumpError::Overdue(_) | PumpError::ClientIdle(_) | PumpError::BackendIdle(_), _) => {
-            GrpcStatus::UNAVAILABLE
-        }
-        _ if error.is_lost_connection() => GrpcStatus::UNAVAILABLE,
-        _ => GrpcStatus::INTERNAL,
-    }
-}
-
-fn backend_reset(error: &PumpError) -> Option<PeerReset> {
-    match error {
-        PumpError::Source(error) => PeerReset::from_error(error),
-        _ => None,
-    }
-}
-
-/// Ends a gRPC call that failed after its response headers: with the backend's reset, or with a status that names the cause.
-async fn fail_call(
-    client: &mut Client,
-    upload: &Upload,
-    download: &mut Pump,
-    exchange: Exchange,
-    error: &PumpError,
-    close: bool,
-) -> Next {
-    let status = error_status(error);
-    let (cause, message) = match error {
-        PumpError::Overdue(_) => (Cause::TimedOut.name(), error.to_string()),
-        PumpError::ClientIdle(timeout) | PumpError::BackendIdle(timeout) => {
-            (Cause::TimedOut.name(), format!("the call was quiet for {timeout}"))
-        }
-        PumpError::TooLarge(_) => (Cause::BodyTooLarge.name(), error.to_string()),
-        _ => {
-            // gRPC servers cancel a call at the client's deadline, which is no failure of theirs.
-            if status != GrpcStatus::CANCELLED {
-                broke_off(&exchange, error);
-            }
-            let what = if error.is_lost_connection() {
-                "the connection to the backend ended"
-            } else {
-                "the backend failed"
-            };
-            ("BackendBroke", format!("{what} in the middle of the call: {error}"))
-        }
-    };
-    drop(exchange);
-    client.context.caused_by(cause);
-    let is_http2 = client.stream.transport.is_http2();
-    if let Some(PeerReset(reason)) = backend_reset(error).filter(|_| is_http2) {
-        client.stream.transport.reset(reason);
-        return Next::Abort;
-    }
-    if !is_http2 && !download.is_between_chunks() {
-        return Next::Abort;
-    }
-    if download.end_with(reply::grpc_trailers(status, &message), &mut client.stream).is_err() {
-        return Next::Gone;
-    }
-    end(client, download, upload.is_complete(), close).await
 }
 
 /// Brings a response to its end. `taken`: the request has come to its own.
@@ -217,11 +143,6 @@ async fn end(client: &mut Client, download: &mut Pump, taken: bool, close: bool)
 /// one.
 fn goes_on_login(request: &RequestHead, response: &ResponseHead) -> bool {
     request.connection_auth && response.connection_auth && matches!(response.status, 401 | 407)
-}
-
-fn broke_off(exchange: &Exchange, error: &PumpError) {
-    exchange.observe(Outcome::Broken);
-    tracing::debug!(from = %exchange, %error, "a response broke off");
 }
 
 /// Has the rest of a broken response sent by another backend, where the client cannot see the difference. None when the
@@ -262,7 +183,7 @@ async fn resume(
         }
         exchange.resumed();
         if !leave_out(client, &mut exchange, resume.repeated(received)).await {
-            broke_off(&exchange, &PumpError::CutShort);
+            exchange.record_break(&PumpError::CutShort);
             last = exchange.backend();
             continue;
         }
@@ -281,7 +202,7 @@ async fn resume(
                 | PumpError::TooLarge(_),
             ) => return None,
             Err(_) if rest.awaits_trailers() => return None,
-            Err(error) => broke_off(&exchange, &error),
+            Err(error) => exchange.record_break(&error),
         }
         received += rest.moved();
         copy = rest.take_copy();
@@ -376,7 +297,7 @@ pub(super) async fn discard(
     let received = receive(client, upload, &mut download, &mut exchange).await;
     exchange.count(upload, download.received());
     if exchange.is_grpc_call() {
-        exchange.end_call(grpc_status(&received, response, &download));
+        exchange.end_call(grpc_end::status(&received, response, &download));
     }
     if received.is_err() {
         return false;

@@ -18,7 +18,7 @@ use crate::{
     http::{
         message::{GrpcStatus, ResponseHead},
         metrics::{CacheCounters, Counters},
-        stream::{BodyCopy, BufferedStream, Transport, Upload},
+        stream::{BodyCopy, BufferedStream, PumpError, Transport, Upload},
     },
 };
 
@@ -115,6 +115,12 @@ impl Exchange {
         if let Some(selected) = self.selected() {
             selected.busy.backend().observe(outcome, selected.latency);
         }
+    }
+
+    /// Records a response that broke off as a failure of its backend.
+    pub(in crate::http) fn record_break(&self, error: &PumpError) {
+        self.observe(Outcome::Broken);
+        tracing::debug!(from = %self, %error, "a response broke off");
     }
 
     /// All has come that will: the outcome of the try is that of its head.

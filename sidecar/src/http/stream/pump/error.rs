@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::http::{message::BadChunks, settings::ExpiredTimeout};
+use crate::http::{message::BadChunks, settings::ExpiredTimeout, stream::http2::PeerReset};
 
 /// Why a body did not come to its end, by whose fault.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +29,14 @@ pub(in crate::http) enum PumpError {
 }
 
 impl PumpError {
+    /// Returns the reset with which an HTTP/2 source has ended the body.
+    pub(in crate::http) fn source_reset(&self) -> Option<PeerReset> {
+        match self {
+            Self::Source(error) => PeerReset::from_error(error),
+            _ => None,
+        }
+    }
+
     /// The connection to the source ended, which a stream of HTTP/2 that is reset does not show.
     pub(in crate::http) fn is_lost_connection(&self) -> bool {
         match self {
