@@ -75,6 +75,21 @@ async fn grpc_falls_back_to_an_http1_backend() {
 }
 
 #[tokio::test]
+async fn backend_that_drops_the_preface_is_not_blamed() {
+    let backend = Backend::start(|mut visit| async move {
+        if visit.head().await.is_some_and(|request| request.start.starts_with("GET ")) {
+            visit.send("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").await;
+        }
+    })
+    .await;
+    let sidecar = Sidecar::start(&[backend.address]).await;
+    let client = H2Client::connect(sidecar.address()).await;
+    assert_eq!(grpc::call(&client).await, 14);
+    assert_eq!(sidecar.sum("sidecar_http_connect_failures_total", ""), 0.0);
+    assert_eq!(client.get("/").await.status(), 200);
+}
+
+#[tokio::test]
 async fn websocket_reaches_an_http2_site() {
     let backend = Backend::start(|mut visit| async move {
         if visit.head().await.is_some_and(|request| request.header("upgrade") == Some("websocket")) {

@@ -245,16 +245,19 @@ impl Pool {
         let settings = self.context.settings.load().backend_http2;
         let handshake =
             Link::open(stream, settings, Arc::clone(&self.context.guards), self.backend.shown.to_string());
+        let is_guess = protocol == RequiredProtocol::PreferHttp2 && !negotiates;
         // The backend is connected, so waiting for its SETTINGS is like waiting for a response.
         match timeout(timeouts.idle, self.links.add(handshake, open)).await {
             Ok(Ok(link)) => Ok(Rc::new(NewConnection::Link(link))),
-            Ok(Err(error))
-                if protocol == RequiredProtocol::PreferHttp2
-                    && error.kind() == io::ErrorKind::InvalidData =>
-            {
+            Ok(Err(error)) if is_guess && error.kind() == io::ErrorKind::InvalidData => {
                 self.declined_http2.set(Some(Instant::now()));
                 let (stream, _, open) = self.open(Protocol::Http1, timeouts.connect).await?;
                 Ok(NewConnection::http1(stream, open))
+            }
+            // An HTTP/1.1 server may close the connection without an answer, and any client can make us guess wrong.
+            Ok(Err(error)) if is_guess => {
+                self.backend.doubt();
+                Err(NoConnection::Failed(error).into())
             }
             Ok(Err(error)) => Err(self.failed(error, started).into()),
             Err(_) => Err(ConnectError::Silent),
