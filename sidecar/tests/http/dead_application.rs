@@ -3,7 +3,7 @@
 use crds::config::Protocol;
 use serde_json::json;
 
-use crate::support::{Backend, Sidecar, grpc, h2::H2Client, take_down};
+use crate::support::{Backend, Sidecar, grpc, h2::H2Client, take_down, until};
 
 /// Starts a sidecar whose application has just ended.
 async fn without_application() -> Sidecar {
@@ -60,6 +60,18 @@ async fn request_that_reached_the_application_is_not_marked() {
     let crashing = Backend::start(|mut visit| async move { drop(visit.request().await) }).await;
     let response = Sidecar::start(&[crashing.address]).await.client().await.post("/", "x").await;
     assert_eq!((response.status(), response.header("sidecar-unprocessed")), (502, None));
+}
+
+#[tokio::test]
+async fn overloaded_sidecar_does_not_mark_its_response() {
+    let slow = Backend::start(|mut visit| async move { while visit.request().await.is_some() {} }).await;
+    let fields = json!({"backendLimits": {"maxRequests": 1}});
+    let sidecar = Sidecar::configured(fields, Protocol::Http1, &[slow.address]).await;
+    let mut first = sidecar.client().await;
+    first.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    until("the backend is full", || slow.requests().len() == 1).await;
+    let response = sidecar.get("/").await;
+    assert_eq!((response.status(), response.header("sidecar-unprocessed")), (503, None));
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@ use crate::http::reply::Refusal;
 impl Forward<'_> {
     /// All have as many requests as they may.
     pub(super) fn full(&self) -> NoResponse {
-        self.client.context.is_unprocessed.set(self.tries.is_first());
         NoResponse::Refused(Refusal::Full { listener: self.upstream.listener.to_string() })
     }
 
