@@ -334,5 +334,9 @@ impl Step<'_> {
 }
 
 fn blames_backends(no_response: &NoResponse) -> bool {
-    matches!(no_response, NoResponse::Refused(refusal) if refusal.blames_backends())
+    match no_response {
+        NoResponse::Refused(refusal) => refusal.blames_backends(),
+        NoResponse::Reset(_) => true,
+        NoResponse::Gone => false,
+    }
 }
