@@ -46,7 +46,9 @@ async fn status_names_the_timeout() {
     ] {
         for sends_head in [false, ends_after_head] {
             let backend = H2Backend::start(move |mut visit| async move {
-                let _stream = sends_head.then(|| visit.respond.send_response(grpc::response(), false));
+                let mut head = grpc::response();
+                head.headers_mut().insert("content-length", 100.into());
+                let _stream = sends_head.then(|| visit.respond.send_response(head, false));
                 let _open = visit;
                 pending::<()>().await;
             })

@@ -132,7 +132,8 @@ impl ResponseHead {
             }
             _ => None,
         };
-        self.keeps_length = !ended && request.is_http2;
+        // The sidecar may end a gRPC call early, with trailers that a length would make malformed.
+        self.keeps_length = !ended && request.is_http2 && !request.is_grpc_call;
         if let Some(framing) = framing {
             self.fields.add(framing, &mut summary);
         }

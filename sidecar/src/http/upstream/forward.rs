@@ -31,7 +31,7 @@ use super::{
     tries::Tries,
 };
 use crate::{
-    balance::{Backend, Busy, PickHint, Picked, SiteId, hash},
+    balance::{Backend, Busy, Outcome, PickHint, Picked, SiteId, hash},
     http::{
         message::{BadRequest, BadResponse, Edits, GrpcStatus, RequestHead, ResponseHead},
         metrics::{Counters, Guard},
@@ -237,7 +237,9 @@ impl Forward<'_> {
         let status = GrpcStatus::from_reset(reason);
         let is_grpc = self.call.request.is_grpc_call;
         // gRPC servers cancel a call at the client's deadline, which is no failure of theirs.
-        if !(is_grpc && reason == Reason::CANCEL) {
+        if is_grpc && reason == Reason::CANCEL {
+            self.tries.record_response(pool, status.name(), Outcome::ClientAborted, latency);
+        } else {
             self.tries.broken(pool, &reset.to_string(), connection.reused, latency);
             let is_allowed = !self.call.once && self.call.retry.allows_after_reset(self.call.request, status);
             if is_allowed && self.retries_failure(pool) {
