@@ -20,7 +20,7 @@ mod names;
 mod streams;
 mod syntax;
 
-pub use connection::{Connection, Fields, Keepalive, Settings, Target};
+pub use connection::{Connection, Fields, Keepalive, MemoryPressure, Settings, Target};
 pub use error::{Error, Guard, Reason};
 pub use event::{Event, ResetCause};
 pub use frame::PREFACE;

@@ -90,7 +90,8 @@ func (s *sidecar) checkGuards() error {
 	}
 	var fired []string
 	for line := range strings.Lines(metrics) {
-		if !strings.HasPrefix(line, guardsMetric) {
+		// SlowReaders only reduces windows, which the scenarios with stalled streams are meant to cause.
+		if !strings.HasPrefix(line, guardsMetric) || strings.Contains(line, `cause="SlowReaders"`) {
 			continue
 		}
 		line = strings.TrimSpace(line)

@@ -12,11 +12,21 @@ use crate::{
     streams::StreamId,
 };
 
-/// Stream window while the caller is short of memory. A backlog of this connection alone reduces it to [`INITIAL_WINDOW`].
-const PRESSURE_WINDOW: u32 = 16 * 1024;
+/// Stream window under [`MemoryPressure::Critical`].
+const CRITICAL_WINDOW: u32 = 16 * 1024;
 
 /// Size to which the window of a fast stream may grow while windows are reduced.
 const MAX_REDUCED_WINDOW: u32 = 256 * 1024;
+
+/// How short of memory the caller is, whatever one connection has buffered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MemoryPressure {
+    None,
+    /// Stream windows are reduced to the protocol's default, as they are for a backlog of the connection itself.
+    High,
+    /// Stream windows are reduced to 16 KiB.
+    Critical,
+}
 
 #[derive(Debug)]
 pub(super) struct Inflow {
@@ -29,8 +39,9 @@ pub(super) struct Inflow {
     /// Sum of the streams' growth, which the connection window limits.
     growth: u32,
     is_reduced: bool,
-    /// The caller is short of memory, whatever this connection has buffered.
-    has_pressure: bool,
+    /// Bytes that were buffered when the stream window last changed.
+    buffered_at_resize: u64,
+    pressure: MemoryPressure,
 }
 
 impl Inflow {
@@ -41,7 +52,8 @@ impl Inflow {
             buffered: 0,
             growth: 0,
             is_reduced: false,
-            has_pressure: false,
+            buffered_at_resize: 0,
+            pressure: MemoryPressure::None,
         }
     }
 }
@@ -130,8 +142,9 @@ impl Connection {
             return Ok(());
         }
         self.resize_windows();
-        // The reduction is sent at one connection window, another may be in flight then, and growth adds a third.
-        let limit = 3 * window + (self.streams.len() as u64 + 1) * u64::from(INITIAL_WINDOW);
+        // One connection window may have been in flight when the reduction was sent, and growth adds another.
+        let stream_windows = (self.streams.len() as u64 + 1) * u64::from(self.inflow.stream_window);
+        let limit = self.inflow.buffered_at_resize + 2 * window + stream_windows;
         if self.inflow.buffered > limit { Err(Guard::BufferedBytes.into()) } else { Ok(()) }
     }
 
@@ -158,9 +171,9 @@ impl Connection {
     }
 
     /// Keeps stream windows reduced while the caller is short of memory.
-    pub fn set_memory_pressure(&mut self, has_pressure: bool) {
-        if self.inflow.has_pressure != has_pressure {
-            self.inflow.has_pressure = has_pressure;
+    pub fn set_memory_pressure(&mut self, pressure: MemoryPressure) {
+        if self.inflow.pressure != pressure {
+            self.inflow.pressure = pressure;
             self.resize_windows();
         }
     }
@@ -169,16 +182,18 @@ impl Connection {
     fn resize_windows(&mut self) {
         let window = u64::from(self.settings.connection_window);
         let threshold = if self.inflow.is_reduced { window / 2 } else { window };
-        self.inflow.is_reduced = self.inflow.has_pressure || self.inflow.buffered > threshold;
-        let size = match (self.inflow.has_pressure, self.inflow.is_reduced) {
-            (true, _) => PRESSURE_WINDOW,
-            (false, true) => INITIAL_WINDOW,
-            (false, false) => self.settings.initial_stream_window,
+        self.inflow.is_reduced =
+            self.inflow.pressure != MemoryPressure::None || self.inflow.buffered > threshold;
+        let size = match (self.inflow.pressure, self.inflow.is_reduced) {
+            (MemoryPressure::Critical, _) => CRITICAL_WINDOW,
+            (_, true) => INITIAL_WINDOW,
+            (_, false) => self.settings.initial_stream_window,
         };
         if size == self.inflow.stream_window || self.failed.is_some() {
             return;
         }
         self.inflow.stream_window = size;
+        self.inflow.buffered_at_resize = self.inflow.buffered;
         self.announce_stream_window();
         if self.inflow.is_reduced {
             // Credit that was too little for an update of the large window may be more than all of the small one.

@@ -22,6 +22,7 @@ use crate::{
     streams::{StreamId, Streams},
 };
 
+pub use inflow::MemoryPressure;
 pub use keepalive::Keepalive;
 pub use send::{Fields, Target};
 

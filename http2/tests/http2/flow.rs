@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http2::{Connection, Event, Guard, Reason, Settings, StreamId};
+use http2::{Connection, Event, Guard, MemoryPressure, Reason, Settings, StreamId};
 
 use crate::support::frames::*;
 
@@ -111,8 +111,13 @@ fn backlog_reduces_stream_windows_until_it_drains() {
 #[test]
 fn memory_pressure_reduces_stream_windows() {
     let mut harness = Harness::server_with(LARGE);
-    for (has_pressure, expected) in [(true, vec![16_384]), (true, vec![]), (false, vec![1 << 20])] {
-        harness.connection.set_memory_pressure(has_pressure);
+    for (pressure, expected) in [
+        (MemoryPressure::High, vec![65_535]),
+        (MemoryPressure::Critical, vec![16_384]),
+        (MemoryPressure::Critical, vec![]),
+        (MemoryPressure::None, vec![1 << 20]),
+    ] {
+        harness.connection.set_memory_pressure(pressure);
         harness.read_replies();
         assert_eq!(announced(&mut harness), expected);
     }

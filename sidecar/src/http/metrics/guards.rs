@@ -22,6 +22,7 @@ pub(in crate::http) enum Guard {
     InterimResponses,
     UnsentBytes,
     BufferedBytes,
+    SlowReaders,
     PingTimeout,
     ProtocolError,
     RetryBudget,
@@ -39,7 +40,7 @@ pub(in crate::http) struct Guards {
 }
 
 impl Guard {
-    pub(in crate::http) const ALL: [Self; 12] = [
+    pub(in crate::http) const ALL: [Self; 13] = [
         Self::MaxStreams,
         Self::ControlFrames,
         Self::Resets,
@@ -48,6 +49,7 @@ impl Guard {
         Self::InterimResponses,
         Self::UnsentBytes,
         Self::BufferedBytes,
+        Self::SlowReaders,
         Self::PingTimeout,
         Self::ProtocolError,
         Self::RetryBudget,
@@ -77,6 +79,9 @@ impl Guard {
             }
             Self::UnsentBytes => ("UnsentBytes", "closed a connection whose peer does not read"),
             Self::BufferedBytes => ("BufferedBytes", "closed a connection whose peer ignores flow control"),
+            Self::SlowReaders => {
+                ("SlowReaders", "reduced HTTP/2 stream windows because slow readers hold too much data")
+            }
             Self::PingTimeout => {
                 ("PingTimeout", "closed a connection that did not answer within http2.pingTimeout")
             }

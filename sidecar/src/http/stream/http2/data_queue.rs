@@ -2,24 +2,35 @@
 
 use std::{cell::Cell, collections::VecDeque};
 
+use http2::MemoryPressure;
 use tokio::io::ReadBuf;
 
 use crate::net::buffer::{Buffer, SMALL};
 
-/// Buffers in use on a thread (16 MiB) above which all of its connections reduce their stream windows. They restore them
-/// at half of this.
-const PRESSURE_BUFFERS: usize = (16 << 20) / SMALL;
+/// Buffers in use on a thread above which all of its connections reduce their stream windows: 16 MiB and 32 MiB. A level
+/// lasts until half of that is left.
+const HIGH_BUFFERS: usize = (16 << 20) / SMALL;
+const CRITICAL_BUFFERS: usize = 2 * HIGH_BUFFERS;
 
 thread_local! {
     static BUFFERS: Cell<usize> = const { Cell::new(0) };
-    static HAS_PRESSURE: Cell<bool> = const { Cell::new(false) };
+    static PRESSURE: Cell<MemoryPressure> = const { Cell::new(MemoryPressure::None) };
 }
 
-/// Returns `true` while slow readers make too much data pile up on this thread.
-pub(super) fn has_memory_pressure() -> bool {
-    let threshold = if HAS_PRESSURE.get() { PRESSURE_BUFFERS / 2 } else { PRESSURE_BUFFERS };
-    HAS_PRESSURE.set(BUFFERS.get() > threshold);
-    HAS_PRESSURE.get()
+/// Returns the pressure that slow readers cause on this thread, and `true` if it has just risen.
+pub(super) fn memory_pressure() -> (MemoryPressure, bool) {
+    let previous = PRESSURE.get();
+    let buffers = BUFFERS.get();
+    let exceeds = |level, limit| buffers > if previous >= level { limit / 2 } else { limit };
+    let pressure = if exceeds(MemoryPressure::Critical, CRITICAL_BUFFERS) {
+        MemoryPressure::Critical
+    } else if exceeds(MemoryPressure::High, HIGH_BUFFERS) {
+        MemoryPressure::High
+    } else {
+        MemoryPressure::None
+    };
+    PRESSURE.set(pressure);
+    (pressure, pressure > previous)
 }
 
 /// Bytes in pooled buffers. Frames are packed, so memory depends on their total size and not on their number.
@@ -96,15 +107,17 @@ mod tests {
 
     #[test]
     fn pressure_lasts_until_half_has_drained() {
-        let mut queues: [DataQueue; 3] = Default::default();
-        for queue in &mut queues {
-            assert!(!has_memory_pressure());
-            queue.push(&vec![0; 6 << 20]);
+        use MemoryPressure::{Critical, High, None};
+        let mut queues = Vec::new();
+        for expected in [(None, false), (None, false), (High, true), (High, false), (Critical, true)] {
+            let mut queue = DataQueue::default();
+            queue.push(&vec![0; 7 << 20]);
+            queues.push(queue);
+            assert_eq!(memory_pressure(), expected);
         }
-        for queue in queues.into_iter().take(2) {
-            assert!(has_memory_pressure());
-            drop(queue);
+        for expected in [Critical, Critical, High, None] {
+            queues.pop();
+            assert_eq!(memory_pressure(), (expected, false));
         }
-        assert!(!has_memory_pressure());
     }
 }

@@ -14,7 +14,7 @@ use tokio::{io::ReadBuf, time::Instant};
 
 use super::{
     broken::describe,
-    data_queue::{DataQueue, has_memory_pressure},
+    data_queue::{DataQueue, memory_pressure},
     fields,
 };
 use crate::http::{
@@ -70,7 +70,11 @@ impl Session {
 
     /// Begins a turn of the connection's task.
     pub(in crate::http) fn begin(&mut self, now: Instant) -> Result<(), http2::Error> {
-        self.connection.set_memory_pressure(has_memory_pressure());
+        let (pressure, has_risen) = memory_pressure();
+        if has_risen {
+            self.guards.report(Guard::SlowReaders, &self.peer);
+        }
+        self.connection.set_memory_pressure(pressure);
         self.connection.begin(now.into_std())
     }
 
