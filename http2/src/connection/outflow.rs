@@ -20,6 +20,9 @@ const MAX_OUTPUT_BYTES: usize = 64 * 1024;
 /// Time after which room that is reserved for a stream, and not used, goes to the next one.
 const GRANT_TIMEOUT: Micros = SECOND / 100;
 
+/// Streams whose windows can be changed for the cost of one control frame.
+const STREAMS_PER_CONTROL_FRAME: usize = 16;
+
 #[derive(Debug)]
 pub(super) struct Outflow {
     window: i64,
@@ -153,7 +156,13 @@ impl Connection {
     pub(super) fn set_peer_window(&mut self, window: u32) -> Result<(), Error> {
         let change = i64::from(window) - i64::from(self.peer.window);
         self.peer.window = window;
-        if change != 0 && !self.streams.ids().into_iter().all(|id| self.add_send_window(id, change)) {
+        if change == 0 {
+            return Ok(());
+        }
+        for _ in 0..self.streams.len() / STREAMS_PER_CONTROL_FRAME {
+            self.spend_control()?;
+        }
+        if !self.streams.ids().into_iter().all(|id| self.add_send_window(id, change)) {
             return Err(Error::new(Reason::FLOW_CONTROL_ERROR, "a window is larger than any may be"));
         }
         Ok(())

@@ -220,6 +220,17 @@ fn control_frame_floods_close_the_connection() {
 }
 
 #[test]
+fn window_settings_cost_by_the_streams_that_they_change() {
+    let mut harness = Harness::server();
+    for index in 0..100 {
+        harness.give(&frame(HEADERS, OPEN, 2 * index + 1, GET)).unwrap();
+    }
+    let changes = [setting(4, 1), setting(4, 2)].concat();
+    assert!(harness.give(&changes.repeat(700)).is_ok());
+    assert_eq!(harness.give(&changes.repeat(100)).unwrap_err().guard, Some(Guard::ControlFrames));
+}
+
+#[test]
 fn small_data_frames_may_fill_the_window() {
     let mut harness = Harness::server();
     open_stream(&mut harness);
