@@ -42,13 +42,13 @@ pub(crate) struct Stream {
     /// Bytes by which the receive window has grown beyond the connection's initial stream window.
     pub(crate) growth: u32,
     /// Bytes that were received and not yet returned to the peer by WINDOW_UPDATE.
-    pub(crate) unreturned: u32,
+    pub(crate) unacked_bytes: u32,
     /// Bytes that the caller has received and not yet passed on.
     pub(crate) buffered: u32,
     /// Bytes that the caller has passed on and that the next WINDOW_UPDATE returns.
     pub(crate) credit: u32,
     /// Bytes returned since the window last grew or the caller last fell behind.
-    pub(crate) drained: u32,
+    pub(crate) consumed_since_growth: u32,
     pub(crate) opened_at: Micros,
     /// Bytes that are to come by the head's length, where it has one.
     pub(crate) left: Option<u64>,
@@ -83,10 +83,10 @@ impl Stream {
         Self {
             send_window,
             growth: 0,
-            unreturned: 0,
+            unacked_bytes: 0,
             buffered: 0,
             credit: 0,
-            drained: 0,
+            consumed_since_growth: 0,
             opened_at: now,
             left: None,
             responded: false,

@@ -153,7 +153,7 @@ impl Connection {
             }
             MAX_CONCURRENT_STREAMS => self.peer.max_streams = value,
             INITIAL_WINDOW_SIZE if value > frame::MAX_31 => {
-                return Err(Error::new(Reason::FLOW_CONTROL_ERROR, "a window is larger than any may be"));
+                return Err(Error::new(Reason::FLOW_CONTROL_ERROR, "a flow-control window exceeds 2^31-1"));
             }
             MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
                 return Err(Error::protocol("a setting for the length of frames is out of its range"));

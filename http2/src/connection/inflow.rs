@@ -31,7 +31,7 @@ pub enum MemoryPressure {
 #[derive(Debug)]
 pub(super) struct Inflow {
     /// Bytes received since the connection's window was last reopened.
-    unreturned: u32,
+    unacked_bytes: u32,
     /// The value of SETTINGS_INITIAL_WINDOW_SIZE that was sent last.
     pub(super) stream_window: u32,
     /// Sum of the streams' buffered bytes.
@@ -47,7 +47,7 @@ pub(super) struct Inflow {
 impl Inflow {
     pub(super) fn new(settings: &Settings) -> Self {
         Self {
-            unreturned: 0,
+            unacked_bytes: 0,
             stream_window: settings.initial_stream_window,
             buffered: 0,
             growth: 0,
@@ -76,10 +76,10 @@ impl Connection {
             self.spend_control()?;
         }
         // A quarter of the window and one frame are less than the window, so the peer cannot be seen to exceed it.
-        self.inflow.unreturned += length;
-        if self.inflow.unreturned >= self.settings.connection_window / 4 {
-            frame::number(&mut self.output, frame::WINDOW_UPDATE, 0, self.inflow.unreturned);
-            self.inflow.unreturned = 0;
+        self.inflow.unacked_bytes += length;
+        if self.inflow.unacked_bytes >= self.settings.connection_window / 4 {
+            frame::number(&mut self.output, frame::WINDOW_UPDATE, 0, self.inflow.unacked_bytes);
+            self.inflow.unacked_bytes = 0;
         }
         let Some(id) = self.streams.find(number) else { return self.take_late_data(number, length).map(Ok) };
         let Some(stream) = self.streams.get(id) else { return Ok(Ok(None)) };
@@ -90,13 +90,13 @@ impl Connection {
         if stream.reset {
             return Ok(Ok(None));
         }
-        stream.unreturned += length;
+        stream.unacked_bytes += length;
         // Data that was queued before the peer saw a reduction is not an error, so the unreduced window counts.
         let reason = if stream.receive_ended {
             Reason::STREAM_CLOSED
         } else if !self.is_server && !stream.responded {
             Reason::PROTOCOL_ERROR
-        } else if stream.unreturned > self.settings.initial_stream_window + stream.growth {
+        } else if stream.unacked_bytes > self.settings.initial_stream_window + stream.growth {
             Reason::FLOW_CONTROL_ERROR
         } else {
             return Ok(Ok(Some(id)));
@@ -131,7 +131,7 @@ impl Connection {
         let initial = i64::from(self.settings.initial_stream_window);
         self.streams
             .get(id)
-            .map_or(initial, |stream| initial + i64::from(stream.growth) - i64::from(stream.unreturned))
+            .map_or(initial, |stream| initial + i64::from(stream.growth) - i64::from(stream.unacked_bytes))
     }
 
     /// Accounts for bytes that are handed to the caller.
@@ -213,14 +213,14 @@ impl Connection {
             return;
         }
         let mut increment = std::mem::take(&mut stream.credit);
-        stream.unreturned -= increment;
+        stream.unacked_bytes -= increment;
         // The window doubles each time the caller has kept up with a whole one.
-        stream.drained = if count > 0 && stream.buffered < window / 2 {
-            stream.drained.saturating_add(increment)
+        stream.consumed_since_growth = if count > 0 && stream.buffered < window / 2 {
+            stream.consumed_since_growth.saturating_add(increment)
         } else {
             0
         };
-        if stream.drained >= window {
+        if stream.consumed_since_growth >= window {
             let Settings { max_stream_window, connection_window, .. } = self.settings;
             let (max_window, max_growth) = match self.inflow.is_reduced {
                 true => (max_stream_window.min(MAX_REDUCED_WINDOW), connection_window / 8),
@@ -228,7 +228,7 @@ impl Connection {
             };
             let available = max_growth.saturating_sub(self.inflow.growth);
             let growth = max_window.saturating_sub(window).min(window).min(available);
-            stream.drained = 0;
+            stream.consumed_since_growth = 0;
             stream.growth += growth;
             self.inflow.growth += growth;
             increment += growth;

@@ -163,7 +163,7 @@ impl Connection {
             self.spend_control()?;
         }
         if !self.streams.ids().into_iter().all(|id| self.add_send_window(id, change)) {
-            return Err(Error::new(Reason::FLOW_CONTROL_ERROR, "a window is larger than any may be"));
+            return Err(Error::new(Reason::FLOW_CONTROL_ERROR, "a flow-control window exceeds 2^31-1"));
         }
         Ok(())
     }
@@ -190,16 +190,16 @@ impl Connection {
             self.outflow.window += i64::from(more);
             self.has_news |= self.outflow.has_queue();
             if more == 0 {
-                return Err(Error::protocol("a window is opened by nothing"));
+                return Err(Error::protocol("WINDOW_UPDATE with a zero increment"));
             }
             if self.outflow.window > i64::from(frame::MAX_31) {
-                return Err(Error::new(Reason::FLOW_CONTROL_ERROR, "a window is larger than any may be"));
+                return Err(Error::new(Reason::FLOW_CONTROL_ERROR, "a flow-control window exceeds 2^31-1"));
             }
             return Ok(None);
         }
         let Some(id) = self.streams.find(number) else {
             let is_idle = self.is_idle(number);
-            return if is_idle { Err(Error::protocol("a window of no stream is opened")) } else { Ok(None) };
+            return if is_idle { Err(Error::protocol("WINDOW_UPDATE on an idle stream")) } else { Ok(None) };
         };
         if self.streams.get(id).is_none_or(|stream| stream.reset) {
             return Ok(None);

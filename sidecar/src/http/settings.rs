@@ -42,7 +42,7 @@ pub(super) struct Timeouts {
     pub(super) ends_slow: bool,
     pub(super) idle: Duration,
     /// A gRPC call outlasts `idle` while both of its peers answer pings.
-    pub(super) pings_quiet_calls: bool,
+    pub(super) pings_extend_idle: bool,
     pub(super) total: Option<Duration>,
     /// `total` comes from a route, which has another name for it.
     pub(super) is_route_total: bool,
@@ -128,7 +128,7 @@ impl Timeouts {
             connect: config.connect.as_std(),
             first_byte: config.first_byte.as_std(),
             idle: config.idle.as_std(),
-            pings_quiet_calls: config.idle.as_std() == config::Timeouts::default().idle.as_std(),
+            pings_extend_idle: config.idle.as_std() == config::Timeouts::default().idle.as_std(),
             is_route_total: false,
             total: config.total.map(|total| total.as_std()),
             keep_alive: config.keep_alive.as_std(),

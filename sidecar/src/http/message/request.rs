@@ -157,7 +157,7 @@ impl RequestHead {
         };
         let (method, target) = (request.method.unwrap_or_default(), request.path.unwrap_or_default());
         self.version = Version::of(request.version);
-        self.reset_origin(false);
+        self.reset_protocol_state(false);
         // Empty lines before a request are allowed; they are no part of it.
         let start = method.as_ptr() as usize - bytes.as_ptr() as usize;
         let head = &bytes[start..length];
@@ -180,7 +180,7 @@ impl RequestHead {
     ) -> Result<(), BadRequest> {
         let mut summary = Summary::default();
         self.version = Version::Http11;
-        self.reset_origin(true);
+        self.reset_protocol_state(true);
         self.fields.clear();
         self.method = Method::of(about.method);
         self.method_end = self.fields.add_part(about.method).end;
@@ -241,7 +241,7 @@ impl RequestHead {
     }
 
     /// Clears the state that depends on the protocol in which the previous request arrived.
-    fn reset_origin(&mut self, is_http2: bool) {
+    fn reset_protocol_state(&mut self, is_http2: bool) {
         self.is_http2 = is_http2;
         self.is_grpc_call = false;
         self.has_length_and_trailers = false;
@@ -294,7 +294,7 @@ impl RequestHead {
             // It is passed on as it was signed, and everything here that needs the host must see the same one.
             self.authority = None;
         }
-        // An authority that did not come as text is encoded already.
+        // An HTTP/2 `:authority` was already percent-encoded in `take`.
         if !(self.is_http2 && self.authority.is_some() || is_host(self.host())) {
             return Err(BadRequest::Host);
         }

@@ -35,7 +35,7 @@ async fn open_call() -> OpenCall {
     let parts = Parts { sites: vec![site], ..Parts::default() };
     let listener = Listener::open(&config, parts, &workers, Arc::default()).unwrap();
     let mut settings = Settings::from(&config);
-    assert!(settings.timeouts.pings_quiet_calls);
+    assert!(settings.timeouts.pings_extend_idle);
     settings.timeouts.first_byte = IDLE;
     settings.timeouts.idle = IDLE;
     listener.settings.store(Arc::new(settings));

@@ -58,7 +58,7 @@ impl Client {
         let Scratch { request, response, changes } = scratch;
         let (request, filters, settings) = (&*request, worker.filters(), worker.settings());
         self.timeouts = settings.timeouts;
-        self.timeouts.pings_quiet_calls &= request.is_grpc_call;
+        self.timeouts.pings_extend_idle &= request.is_grpc_call;
         self.cancels = settings.cancels;
         self.due = settings.timeouts.total.map(|total| Instant::now() + total);
         let mut log = RequestLog::begin(&worker.state, &filters, &self.context, Some(request));

@@ -43,7 +43,7 @@ pub(in crate::http) enum Failure {
     Slow(ExpiredTimeout),
     TimedOut(ExpiredTimeout),
     /// A gRPC call timed out while the backend waited for more messages, which is no fault of the backend.
-    QuietCall(ExpiredTimeout),
+    GrpcIdleTimeout(ExpiredTimeout),
     /// The client has gone.
     Gone,
     /// The client's body cannot be read to its end.
@@ -235,7 +235,7 @@ impl Attempt<'_> {
     /// A client that does not send the rest of its body is no fault of the backend.
     fn timed_out(&self, timeout: ExpiredTimeout) -> Failure {
         match (self.upload.waits_for_client(self.backend), self.request.is_grpc_call) {
-            (true, true) => Failure::QuietCall(timeout),
+            (true, true) => Failure::GrpcIdleTimeout(timeout),
             (true, false) => Failure::Body(BadRequest::Stalled),
             (false, _) => Failure::TimedOut(timeout),
         }

@@ -110,7 +110,7 @@ impl Client {
     /// timeout is the default, and both peers answer pings. `backend` is `None` once the response was received.
     pub(in crate::http) fn keeps_quiet_call(&self, backend: Option<&BufferedStream>) -> bool {
         let answers = |peer: &BufferedStream| peer.transport.answers_pings(self.timeouts.idle);
-        self.timeouts.pings_quiet_calls && answers(&self.stream) && backend.is_none_or(answers)
+        self.timeouts.pings_extend_idle && answers(&self.stream) && backend.is_none_or(answers)
     }
 
     /// `None` if the request's time is over before that.

@@ -217,7 +217,7 @@ impl Forward<'_> {
                 self.tries.timed_out(pool, timeout);
                 false
             }
-            Failure::QuietCall(timeout) => {
+            Failure::GrpcIdleTimeout(timeout) => {
                 self.tries.record_timeout("the call was quiet for", timeout);
                 false
             }
@@ -322,7 +322,7 @@ impl Forward<'_> {
             Failure::Gone => NoResponse::Gone,
             Failure::Body(bad) => NoResponse::Refused(bad.into()),
             Failure::TooLarge(most) => NoResponse::Refused(Refusal::BodyTooLarge { most }),
-            Failure::Slow(limit) | Failure::TimedOut(limit) | Failure::QuietCall(limit) => {
+            Failure::Slow(limit) | Failure::TimedOut(limit) | Failure::GrpcIdleTimeout(limit) => {
                 self.tries.timed_out(&pool, limit);
                 self.refusal()
             }

@@ -33,7 +33,7 @@ pub(in crate::http) enum ConnectError {
     /// The backend has as many as its limits allow.
     Full,
     /// The backend has accepted the connection, and has not sent its SETTINGS within the idle timeout.
-    Silent,
+    SettingsTimeout,
     Failed(io::ErrorKind, Rc<str>),
 }
 

@@ -34,7 +34,7 @@ use crate::{
 const MOST: usize = 256;
 
 /// New HTTP/2 connections that may turn out to have room for no request at all, before a request gives up.
-const MAX_USELESS_LINKS: usize = 8;
+const MAX_LINKS_WITHOUT_CAPACITY: usize = 8;
 
 /// Time for which a backend that did not speak HTTP/2 gets gRPC calls over HTTP/1.1 without another attempt.
 const HTTP1_FALLBACK_TIME: Duration = Duration::from_secs(10);
@@ -99,7 +99,7 @@ pub(in crate::http) enum NoConnection {
     /// The backend has as many as its limits allow.
     Full,
     /// The backend has accepted the connection, and has not sent its SETTINGS within the idle timeout.
-    Silent,
+    SettingsTimeout,
     Failed(io::Error),
 }
 
@@ -189,8 +189,8 @@ impl Pool {
             return Ok(Connection::of_link(stream, false));
         }
         // Other requests may take all streams of a new connection; this one then waits for the next.
-        let mut useless_links = 0;
-        while useless_links < MAX_USELESS_LINKS {
+        let mut without_capacity = 0;
+        while without_capacity < MAX_LINKS_WITHOUT_CAPACITY {
             if protocol == RequiredProtocol::Http1
                 || protocol == RequiredProtocol::PreferHttp2 && self.is_http1_only()
             {
@@ -216,7 +216,7 @@ impl Pool {
                     if let Some(stream) = Outbound::on(link) {
                         return Ok(Connection::of_link(stream, false));
                     }
-                    useless_links += usize::from(!link.is_used());
+                    without_capacity += usize::from(!link.is_used());
                 }
                 NewConnection::Http1(stream) => {
                     if let Some((stream, open)) = stream.take() {
@@ -260,7 +260,7 @@ impl Pool {
                 Err(NoConnection::Failed(error).into())
             }
             Ok(Err(error)) => Err(self.failed(error, started).into()),
-            Err(_) => Err(ConnectError::Silent),
+            Err(_) => Err(ConnectError::SettingsTimeout),
         }
     }
 
@@ -401,7 +401,7 @@ impl From<ConnectError> for NoConnection {
     fn from(error: ConnectError) -> Self {
         match error {
             ConnectError::Full => Self::Full,
-            ConnectError::Silent => Self::Silent,
+            ConnectError::SettingsTimeout => Self::SettingsTimeout,
             ConnectError::Failed(kind, cause) => Self::Failed(io::Error::new(kind, &*cause)),
         }
     }
@@ -411,7 +411,7 @@ impl From<NoConnection> for ConnectError {
     fn from(error: NoConnection) -> Self {
         match error {
             NoConnection::Full => Self::Full,
-            NoConnection::Silent => Self::Silent,
+            NoConnection::SettingsTimeout => Self::SettingsTimeout,
             NoConnection::Failed(error) => Self::Failed(error.kind(), error.to_string().into()),
         }
     }

@@ -36,9 +36,9 @@ pub(in crate::http) struct Pump {
     /// The source sends the body in chunks.
     comes_in_chunks: bool,
     /// The source is an HTTP/2 stream.
-    comes_in_frames: bool,
+    source_is_http2: bool,
     /// Both sides are HTTP/2 streams, on which trailers may follow a body of known length.
-    is_http2: bool,
+    both_are_http2: bool,
     coding: Coding,
     /// Bytes at the front of the source's input that belong to the body, or of its coding, and may go out.
     ready: usize,
@@ -108,8 +108,8 @@ impl Pump {
         };
         Self {
             comes_in_chunks: matches!(rest, Rest::Chunks(_)),
-            comes_in_frames: source.transport.is_http2_stream(),
-            is_http2: false,
+            source_is_http2: source.transport.is_http2_stream(),
+            both_are_http2: false,
             rest,
             coding: Coding { decodes: false, encodes: false, chunked: false },
             ready: 0,
@@ -145,7 +145,7 @@ impl Pump {
 
     fn aim(&mut self, framing: Framing, sink: &BufferedStream) {
         let chunked = framing == Framing::Chunked && !sink.is_framed();
-        self.is_http2 = self.comes_in_frames && sink.transport.is_http2_stream();
+        self.both_are_http2 = self.source_is_http2 && sink.transport.is_http2_stream();
         // Chunks that were taken apart cannot go on as they came, and a copy has none.
         let as_it_is = self.comes_in_chunks && chunked && !self.coding.decodes && self.copy.is_none();
         self.coding =
@@ -312,7 +312,7 @@ impl Pump {
                 continue;
             }
             // Between two HTTP/2 streams a large buffer saves no system call.
-            let size = if !self.is_http2 && self.is_long() { LARGE } else { SMALL };
+            let size = if !self.both_are_http2 && self.is_long() { LARGE } else { SMALL };
             match ready!(source.poll_fill(context, size, size)) {
                 Ok(0) => self.end(source)?,
                 Ok(_) => {}

@@ -48,7 +48,7 @@ impl Pump {
             write_size(sink.output.bytes(), self.again.len());
             self.begun = true;
         }
-        if self.is_http2 {
+        if self.both_are_http2 {
             sink.defer_end();
         }
         let taken = ready!(sink.poll_send(context, &self.again))?;
@@ -68,7 +68,7 @@ impl Pump {
         }
         if self.is_read() && self.trailers.is_empty() {
             sink.ends_after(count);
-        } else if self.is_http2 {
+        } else if self.both_are_http2 {
             sink.defer_end();
         }
     }

@@ -27,7 +27,7 @@ impl Pump {
             self.mend(source, sink)?;
             self.scan(source)?;
             // The sink can learn with the last bytes that they are the last.
-            if self.comes_in_frames
+            if self.source_is_http2
                 && matches!(self.rest, Rest::Stream | Rest::Trailers)
                 && source.transport.is_drained()
             {
@@ -119,7 +119,7 @@ impl Pump {
                     copy.push(&input[..length]);
                 }
                 if *left == 0 {
-                    self.rest = if self.is_http2 { Rest::Trailers } else { Rest::Nothing };
+                    self.rest = if self.both_are_http2 { Rest::Trailers } else { Rest::Nothing };
                 }
             }
             Rest::UntilClose => self.ready += input.len(),

@@ -72,7 +72,7 @@ impl Forward<'_> {
                 match opened {
                     Ok(connection) => return Poll::Ready(Ok(Some(connection))),
                     Err(NoConnection::Full) => self.tries.full(pool),
-                    Err(NoConnection::Silent) => self.tries.timed_out(pool, timeouts.expired_idle()),
+                    Err(NoConnection::SettingsTimeout) => self.tries.timed_out(pool, timeouts.expired_idle()),
                     Err(NoConnection::Failed(error)) => self.tries.unreachable(pool, &error),
                 }
                 return Poll::Ready(Ok(None));
