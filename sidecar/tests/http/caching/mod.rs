@@ -3,6 +3,7 @@
 mod oracle;
 mod origin;
 mod renewed;
+mod reset_origin;
 mod sharing;
 mod support;
 mod writes;
