@@ -17,7 +17,7 @@ pub(crate) struct Fields {
     fields: Vec<Field>,
     /// Which fields that a proxy must know are among them, so that none is looked for in vain.
     known: KnownHeaders,
-    /// What `Connection` names, apart from its own keywords: no more than [`MAX_NAMED_FIELDS`], since each is compared with each field.
+    /// The field names that `Connection` lists, without its own keywords. At most [`MAX_NAMED_FIELDS`].
     named: Vec<Range<u32>>,
     /// `Connection` names fields, whether it may take them away or not.
     names_fields: bool,
