@@ -102,10 +102,14 @@ async fn a_site_that_is_down_or_takes_nothing_delays_no_request() {
         let main = Backend::named("main").await;
         let sidecar = mirrored(&main, &[next], json!({})).await;
         let mut client = sidecar.client().await;
-        let body = "x".repeat(8 << 20);
-        client
-            .send(format!("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
-            .await;
+        // Well above what the copy's buffer (4 MiB) and the kernel's socket buffers (up to 10 MiB) hold together.
+        let body = "x".repeat(24 << 20);
+        let (first, rest) = body.split_at(1024);
+        let length = body.len();
+        client.send(format!("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{first}")).await;
+        // A copy whose buffer overflows while it connects is never sent.
+        until("the copy has started", || next != stuck.address || !stuck.requests().is_empty()).await;
+        client.send(rest).await;
         assert_eq!(client.receive().await.unwrap().text(), "main");
         assert_eq!(main.requests()[0].body.len(), body.len());
         until("the copy is given up", || counted(&sidecar, "Failed") == Some(1.0)).await;
