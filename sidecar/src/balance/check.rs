@@ -32,6 +32,8 @@ pub(super) struct Schedule {
     pub(super) preface: Vec<u8>,
     /// Instead of the backend's own.
     pub(super) port: Option<u16>,
+    /// Whether the backend's traffic is UDP, whatever the check uses.
+    pub(super) serves_udp: bool,
     interval: Duration,
     /// How far an interval may be longer or shorter, in hundredths, so that checks of many sidecars spread.
     jitter: u32,
@@ -48,6 +50,7 @@ pub(super) struct CheckTransport {
     pub(super) tls: Option<Arc<Client>>,
     /// Bytes in front of each connection, at the backends' own port.
     pub(super) preface: Vec<u8>,
+    pub(super) serves_udp: bool,
 }
 
 impl Schedule {
@@ -55,7 +58,7 @@ impl Schedule {
         // What listens at another port is not what connections go to.
         let preface = if check.schedule.port.is_none() { transport.preface } else { Vec::new() };
         let schedule = Self::by(&check.schedule, check.unhealthy_threshold, Probe::of_server(check));
-        Self { tls: transport.tls, preface, ..schedule }
+        Self { tls: transport.tls, preface, serves_udp: transport.serves_udp, ..schedule }
     }
 
     pub(super) fn new(check: &HealthCheck, last_site: bool) -> Self {
@@ -69,6 +72,7 @@ impl Schedule {
             tls: None,
             preface: Vec::new(),
             port: schedule.port,
+            serves_udp: false,
             interval: schedule.interval.as_std().max(SHORTEST),
             jitter: schedule.jitter_percent.min(100),
             timeout: schedule.timeout.as_std().max(Duration::from_millis(1)),
@@ -102,15 +106,14 @@ impl Schedule {
         }
     }
 
-    /// Time from the start of one check to the next, or none if it takes a doubt to have one.
-    fn next(&self, health: &Health) -> Option<Duration> {
+    /// Returns the interval between checks, or `None` if only a failed request triggers the next one.
+    fn next(&self, health: &Health, was_refused: bool) -> Option<Duration> {
         if self.optimistic && health.is_surely_up() {
             return None;
         }
-        let interval = match health.condition() {
-            Condition::Down(Cause::Refused) => self.interval.min(REFUSED),
-            _ => self.interval,
-        };
+        let is_closed = was_refused && health.condition().is_down()
+            || health.condition() == Condition::Down(Cause::Refused);
+        let interval = if is_closed { self.interval.min(REFUSED) } else { self.interval };
         let percent = fastrand::u32(100 - self.jitter..=100 + self.jitter);
         Some((interval.saturating_mul(percent) / 100).max(SHORTEST))
     }
@@ -147,6 +150,7 @@ pub(super) async fn run<C: Future<Output = Result<(), Failure>>>(
         if cause.is_ok() {
             subscribers.trust();
         }
+        let was_refused = matches!(outcome, Err(Failure::CheckPortRefused));
         let failure =
             outcome.err().filter(|_| !health.condition().is_usable()).map(|failure| failure.to_string());
         let finding = Finding { condition: health.condition(), failure };
@@ -154,7 +158,7 @@ pub(super) async fn run<C: Future<Output = Result<(), Failure>>>(
             subscribers.report(finding.clone()).await;
             reported = Some(finding);
         }
-        let next = schedule.next(&health).map(|interval| started + interval);
+        let next = schedule.next(&health, was_refused).map(|interval| started + interval);
         tokio::select! {
             () = sleep_until(next.unwrap_or(started)), if next.is_some() => {}
             () = subscribers.check_requested() => sleep_until(started + SHORTEST).await,

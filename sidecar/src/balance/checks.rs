@@ -23,8 +23,9 @@ use crate::{
     net::{
         Target,
         tls::{Client, Peer},
+        touch,
     },
-    probe::{Get, GrpcHealth, Probe},
+    probe::{Failure, Get, GrpcHealth, Probe},
 };
 
 static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -139,13 +140,37 @@ impl CheckKey {
                     host: self.host.as_deref(),
                     ..Target::new(&address, peer.as_ref())
                 };
-                let outcome = probe.check(target, self.protocol, &schedule.preface, schedule.timeout).await;
+                let outcome =
+                    match probe.check(target, self.protocol, &schedule.preface, schedule.timeout).await {
+                        Err(Failure::Refused) => Err(self.classify_refusal(&address).await),
+                        outcome => outcome,
+                    };
                 let get = if let Probe::Http(get) = &probe { Some(get) } else { None };
                 subscribers.show(&self.address, get, started.elapsed(), outcome.as_ref().copied());
                 outcome.map(drop)
             };
             check::run(&subscribers, schedule, before, check).await;
         }))
+    }
+
+    /// Classifies a refusal at `checked`. A closed check port says nothing about the port that serves traffic, so that
+    /// one is probed too: panic mode only uses backends that still accept connections.
+    async fn classify_refusal(&self, checked: &Address) -> Failure {
+        let schedule = &self.schedule;
+        let is_same_transport = matches!(schedule.probe, Probe::Udp(_)) == schedule.serves_udp;
+        if *checked == self.address && is_same_transport {
+            return Failure::Refused;
+        }
+        // Without a valid datagram, there is no way to probe a UDP port.
+        if schedule.serves_udp {
+            return Failure::CheckPortRefused;
+        }
+        let others = self.others.as_deref().unwrap_or_default();
+        let target = Target { others, ..Target::new(&self.address, None) };
+        match touch(target, schedule.timeout).await {
+            Ok(()) => Failure::CheckPortRefused,
+            Err(_) => Failure::Refused,
+        }
     }
 
     fn probe(&self) -> Probe {

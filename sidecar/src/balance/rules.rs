@@ -149,7 +149,7 @@ impl Rules {
     pub fn of_tcp(listener: &TcpListener, tls: Option<Arc<Client>>) -> Self {
         let settings = &listener.settings;
         let preface = settings.proxy_protocol.send.map(|version| proxy_protocol::write(version, None));
-        let transport = CheckTransport { tls, preface: preface.unwrap_or_default() };
+        let transport = CheckTransport { tls, preface: preface.unwrap_or_default(), serves_udp: false };
         let check = &listener.health;
         let schedule = Arc::new(Schedule::of_server(check, transport));
         Self {
@@ -171,7 +171,7 @@ impl Rules {
     /// A session counts as a request in flight. A backend that refuses datagrams is ejected for a while, as elsewhere
     /// by default: there may be no other sign of which backends are up. `tls` is that of the checks.
     pub fn of_udp(listener: &UdpListener, tls: Option<Arc<Client>>) -> Self {
-        let transport = CheckTransport { tls, preface: Vec::new() };
+        let transport = CheckTransport { tls, preface: Vec::new(), serves_udp: true };
         let health = listener.health.as_ref().filter(|check| check.enabled);
         let schedule = health.map(|check| Arc::new(Schedule::of_server(check, transport)));
         Self {

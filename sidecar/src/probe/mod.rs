@@ -59,6 +59,9 @@ pub enum Role {
 pub enum Failure {
     #[error("connection refused")]
     Refused,
+    /// The check's port refused the connection, and the port that serves traffic did not.
+    #[error("connection refused at the port of the check")]
+    CheckPortRefused,
     #[error("there is no such socket")]
     NoSocket,
     #[error("no reply within {} ms", .0.as_millis())]

@@ -339,9 +339,23 @@ async fn a_check_goes_to_the_port_that_is_named_for_it() {
     let sidecar = start(doctor.address.port()).await;
     assert_eq!(doctor.requests()[0].start, "GET /up HTTP/1.1");
     assert_eq!(sidecar.get("/").await.text(), "one");
-    let sidecar = start(refusing().port()).await;
-    assert_eq!(sidecar.get("/").await.status(), 503);
     assert_eq!(backend.requests().len(), 1, "it was asked for nothing else");
+}
+
+#[tokio::test]
+async fn closed_check_port_enters_panic_mode() {
+    let backend = Backend::named("one").await;
+    for (address, panic, status) in
+        [(backend.address, true, 200), (backend.address, false, 503), (refusing(), true, 503)]
+    {
+        let health = serde_json::json!({"path": "/up", "port": refusing().port(), "panic": panic});
+        let sites = vec![Site::new("primary", &[address])];
+        let sidecar = Sidecar::with_config(serde_json::json!({"health": health}), sites);
+        sidecar.ready().await;
+        until("the backend is down", || sidecar.sum("sidecar_http_backend_down_seconds_total", "") > 0.0)
+            .await;
+        assert_eq!(sidecar.get("/").await.status(), status, "{address}, panic: {panic}");
+    }
 }
 
 /// A backend that responds to `/ready` on command, and to others with whether they came after that; and a sidecar that is to

@@ -29,6 +29,14 @@ async fn no_connection_fails_while_one_of_three_backends_listens() {
 }
 
 #[tokio::test]
+async fn closed_check_port_enters_panic_mode() {
+    let backend = Backend::start(b'a').await;
+    let sidecar = Sidecar::start(json!({"health": {"port": refusing().port()}}), &[backend.address]).await;
+    until("the backend is down", || sidecar.metric("sidecar_tcp_backend_down_seconds") > 0.0).await;
+    assert_eq!(sidecar.greeted().await.1, b'a');
+}
+
+#[tokio::test]
 async fn a_black_hole_costs_a_moment_and_not_the_time_out() {
     let (hole, _full) = black_hole().await;
     let backend = Backend::start(b'a').await;

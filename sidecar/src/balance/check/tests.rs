@@ -81,6 +81,14 @@ async fn three_failures_in_a_row_take_fifteen_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn closed_check_port_is_polled_quickly() {
+    let seen = reports(&backend(), &[|| Err(Failure::CheckPortRefused), || Ok(())], 2).await;
+    assert_eq!(seen[0].0, Condition::Down(Cause::Failed));
+    assert_eq!(seen[1].0, Condition::Up);
+    assert!(seen[1].1 <= REFUSED * 2, "{seen:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_backend_that_refuses_is_back_soon_after_it_listens_again() {
     let refused: fn() -> Result<(), Failure> = || Err(Failure::Refused);
     let seen = reports(&backend(), &[refused, refused, refused, || Ok(())], 2).await;
@@ -233,7 +241,10 @@ async fn the_first_outcome_is_reported_even_where_nothing_has_changed() {
 fn bytes_in_front_are_for_the_backends_own_port() {
     let schedule = |text: &str| {
         let check: ServerCheck = serde_yaml::from_str(text).unwrap();
-        Schedule::of_server(&check, CheckTransport { tls: None, preface: b"PROXY".to_vec() })
+        Schedule::of_server(
+            &check,
+            CheckTransport { preface: b"PROXY".to_vec(), ..CheckTransport::default() },
+        )
     };
     assert_eq!(schedule("{}").preface, b"PROXY");
     assert_eq!(schedule("{port: 1}").preface, b"", "another port is another server");
@@ -322,7 +333,7 @@ fn an_interval_is_jittered_as_configured() {
     for (jitter, least, most) in [(0, 5_000, 5_000), (10, 4_500, 5_500), (100, 100, 10_000)] {
         let schedule = schedule(|check| check.schedule.jitter_percent = jitter);
         for _ in 0..200 {
-            let next = schedule.next(&up).unwrap().as_millis();
+            let next = schedule.next(&up, false).unwrap().as_millis();
             assert!((least..=most).contains(&next), "{jitter} %: {next} ms");
         }
     }
