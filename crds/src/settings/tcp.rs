@@ -183,7 +183,8 @@ pub struct TcpSettings {
     #[schemars(!skip_serializing_if)]
     pub keep_alive: KeepAlive,
 
-    /// Backends that are tried for a connection before the client is disconnected.
+    /// Backends that are tried for a connection before the client is disconnected. Those that refuse the connection or
+    /// have no route do not count.
     #[serde(skip_serializing_if = "is_default_tries")]
     #[schemars(!skip_serializing_if, range(min = 1, max = 100))]
     pub connect_tries: NonZeroU32,

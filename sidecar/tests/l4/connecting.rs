@@ -29,6 +29,17 @@ async fn no_connection_fails_while_one_of_three_backends_listens() {
 }
 
 #[tokio::test]
+async fn refused_connects_use_no_tries() {
+    let backend = Backend::start(b'a').await;
+    let backends: Vec<_> = (0..30).map(|_| refusing()).chain([backend.address]).collect();
+    let fields = json!({"health": {"enabled": false}, "outlierDetection": {"consecutiveErrors": 0}});
+    let sidecar = Sidecar::start(fields, &backends).await;
+    for _ in 0..20 {
+        assert_eq!(sidecar.greeted().await.1, b'a');
+    }
+}
+
+#[tokio::test]
 async fn closed_check_port_enters_panic_mode() {
     let backend = Backend::start(b'a').await;
     let sidecar = Sidecar::start(json!({"health": {"port": refusing().port()}}), &[backend.address]).await;

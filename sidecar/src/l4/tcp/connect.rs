@@ -57,8 +57,10 @@ pub(super) struct ConnectRace<'a, 'b> {
 #[derive(Default)]
 pub(super) struct TriedBackends {
     backends: Vec<Arc<Backend<Counters>>>,
-    /// How many of the allowed tries were used, all together.
+    /// Tries since the last new start.
     tries: u32,
+    /// Tries that found no server. They do not count against `connectTries`.
+    absent: u32,
     /// Tries before the last new start.
     before: u32,
 }
@@ -118,7 +120,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
 
     async fn race(&mut self, client: &mut WaitingClient<'_>) -> Result<BackendConnection<'a>, Cause> {
         let mut tries = FuturesUnordered::new();
-        let mut left = self.settings.tries.saturating_sub(self.tried.tries);
+        let mut left = self.settings.tries.saturating_sub(self.tried.tries - self.tried.absent);
         // One that was tried before has left at once.
         let mut why = if self.tried.tries == 0 { Cause::NoBackend } else { Cause::Connect };
         loop {
@@ -165,6 +167,10 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
                     Err(error) => {
                         why = Cause::Connect;
                         self.failed(&busy, &error, after);
+                        if is_absent(&error) {
+                            self.tried.absent += 1;
+                            left += 1;
+                        }
                         drop(busy);
                         self.worker.queue.freed();
                     }
@@ -243,6 +249,13 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         let source = self.ends.filter(|_| picker.hashes_source()).map(|ends| ends.source.ip().to_canonical());
         PickHint { hash: source.map(|ip| hash(ip.to_string().as_bytes())), site: None }
     }
+}
+
+/// Returns `true` if no server is at the address. Such a try costs one round trip and no backend's time, and each backend
+/// is tried only once, so it needs no limit.
+fn is_absent(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, NotFound};
+    matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | NotFound)
 }
 
 async fn attempt(
