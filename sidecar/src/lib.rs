@@ -34,6 +34,7 @@ pub mod reference;
 pub mod remote;
 pub mod runtime;
 pub mod state;
+mod system;
 pub mod telemetry;
 pub mod top;
 pub mod watched_file;

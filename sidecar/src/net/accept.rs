@@ -21,9 +21,10 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::Span;
 
 use super::{
-    Passed, Socket, Stream, Tcp, Worker, Workers, handover::HeldSocket, passed::Source, system::readiness,
-    tls::Server, workers::Occupied,
+    Passed, Socket, Stream, Tcp, Worker, Workers, handover::HeldSocket, passed::Source, tls::Server,
+    workers::Occupied,
 };
+use crate::system::readiness;
 
 /// Accepted connections that wait for their thread to take them; beyond it they wait in the socket's queue.
 const QUEUE: usize = 1024;

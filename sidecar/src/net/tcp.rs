@@ -20,7 +20,8 @@ use tokio::io::{
     unix::{AsyncFd, AsyncFdReadyGuard},
 };
 
-use super::{options, system::readiness};
+use super::options;
+use crate::system::readiness;
 
 /// A connection over TCP.
 pub struct Tcp {

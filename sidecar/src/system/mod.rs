@@ -4,4 +4,4 @@
 
 pub mod datagrams;
 pub(crate) mod options;
-pub(super) mod readiness;
+pub(crate) mod readiness;
