@@ -115,7 +115,7 @@ pub(super) fn files(paths: &[&str], most: u64) -> BoxStream<'static, Vec<Seen>> 
     let mut ticks = interval(POLL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let paths = paths.iter().map(PathBuf::from).collect();
-    let watched = Watched { paths, most, known: Vec::new(), reader: StableReader::default() };
+    let watched = Watched { paths, most, known: Vec::new(), reader: StableReader::for_startup() };
     let contents = stream::unfold((ticks, watched), |(mut ticks, mut watched)| async move {
         loop {
             ticks.tick().await;

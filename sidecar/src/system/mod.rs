@@ -3,5 +3,6 @@
 #![allow(unsafe_code)]
 
 pub mod datagrams;
+pub(crate) mod lease;
 pub(crate) mod options;
 pub(crate) mod readiness;

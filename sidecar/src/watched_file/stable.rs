@@ -5,10 +5,18 @@ use std::{
     io,
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::Path,
+    thread,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use super::POLL;
+use crate::system::lease::has_writer;
+
+/// At startup, a file that nobody has open for writing is read once it has been unchanged for this long.
+const CLOSED_QUIET_PERIOD: Duration = Duration::from_millis(50);
+
+/// Like [`CLOSED_QUIET_PERIOD`], for a file whose writers cannot be detected.
+const UNKNOWN_QUIET_PERIOD: Duration = Duration::from_millis(200);
 
 /// By what a version of a file is known without reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,9 +35,16 @@ pub struct Version {
 pub struct StableReader {
     /// What the last look has found; none before the first one.
     before: Option<Vec<Option<Version>>>,
+    is_startup: bool,
 }
 
 impl StableReader {
+    /// Returns a reader for files that the start waits for. Scripts write these just before they start the sidecar, so
+    /// the first read blocks for a short quiet period instead of waiting for the next poll.
+    pub fn for_startup() -> Self {
+        Self { before: None, is_startup: true }
+    }
+
     /// What `read` makes of these files, or none while one of them is being written: it has changed since the last look, which was
     /// [`POLL`] ago. A file that is put in place as a whole is read at once, and so is one that is not there.
     pub fn read<T>(&mut self, paths: &[impl AsRef<Path>], read: impl FnOnce() -> T) -> Option<T> {
@@ -39,7 +54,11 @@ impl StableReader {
         let is_whole = |(index, found): (usize, &Option<Version>)| {
             let Some(found) = found else { return true };
             let before = self.before.as_ref().map(|before| before.get(index).copied().flatten());
-            before == Some(Some(*found)) || found.is_put_in_place(before) || is_swapped(paths[index].as_ref())
+            let path = paths[index].as_ref();
+            before == Some(Some(*found))
+                || found.is_put_in_place(before)
+                || is_swapped(path)
+                || self.is_startup && before.is_none() && wait_until_quiet(path, found)
         };
         let content = found.iter().enumerate().all(is_whole).then(read);
         // One that has changed meanwhile may not fit the others.
@@ -87,6 +106,19 @@ pub fn open(path: &Path) -> io::Result<(File, Version)> {
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     let version = Version::of(&file.metadata()?)?;
     Ok((file, version))
+}
+
+/// Waits for the rest of the quiet period. Returns `false` if the file is empty or open for writing. The caller checks
+/// that it has not changed meanwhile.
+fn wait_until_quiet(path: &Path, version: &Version) -> bool {
+    let period = match open(path).and_then(|(file, _)| has_writer(&file)) {
+        _ if version.length == 0 => return false,
+        Ok(true) => return false,
+        Ok(false) => CLOSED_QUIET_PERIOD,
+        Err(_) => UNKNOWN_QUIET_PERIOD,
+    };
+    thread::sleep(period.saturating_sub(version.age()));
+    true
 }
 
 /// Whether the kubelet puts it in place whole, by a link to a directory whose name begins with two dots.
@@ -183,6 +215,23 @@ mod tests {
             assert!(!recent.is_put_in_place(None), "{milliseconds} ms ago, whenever the second began");
         }
         assert!(!ago(3).is_put_in_place(Some(None)), "it has come since, so that the clock is wrong");
+        assert_eq!(looks.look(), None);
+    }
+
+    #[test]
+    fn startup_reads_fresh_file_at_once() {
+        let mut looks = Looks { reader: StableReader::for_startup(), ..Looks::new() };
+        looks.append("a");
+        assert_eq!(looks.look().as_deref(), Some("a"));
+        looks.append("b");
+        assert_eq!(looks.look(), None, "a reload waits for the next poll");
+    }
+
+    #[test]
+    fn startup_skips_file_with_open_writer() {
+        let mut looks = Looks { reader: StableReader::for_startup(), ..Looks::new() };
+        let mut writer = File::create(looks.at("file")).unwrap();
+        writer.write_all(b"half").unwrap();
         assert_eq!(looks.look(), None);
     }
 

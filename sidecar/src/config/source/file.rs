@@ -20,7 +20,7 @@ use crate::{
 
 /// Reports what is read, at first and after each change, until the receiver is gone.
 pub async fn follow(path: PathBuf, readings: mpsc::Sender<Reading>) {
-    let (mut reader, mut last) = (StableReader::default(), None);
+    let (mut reader, mut last) = (StableReader::for_startup(), None);
     follow_until(move || {
         if readings.is_closed() {
             return ControlFlow::Break(());
@@ -71,4 +71,23 @@ fn locate(path: &Path) -> io::Result<Option<PathBuf>> {
         names.extend(entry?.file_name().into_string().ok());
     }
     Ok(newest_known(names.iter().map(String::as_str)).map(|name| path.join(name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn fresh_file_is_reported_before_the_second_poll() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("sidecar.yaml");
+        fs::write(&path, "tcp: []\n").unwrap();
+        let (sender, mut readings) = mpsc::channel(1);
+        let start = Instant::now();
+        tokio::spawn(follow(path, sender));
+        assert!(matches!(readings.recv().await, Some(Reading::Found { .. })));
+        assert!(start.elapsed() < crate::watched_file::POLL, "{:?}", start.elapsed());
+    }
 }

@@ -77,7 +77,7 @@ pub struct Client {
 
 /// What the other side is known by.
 enum Trust {
-    Files(Current<ClientConfig>),
+    Files(Box<Current<ClientConfig>>),
     Identity(MutualTls),
     /// CAs that are updated elsewhere.
     Roots(Arc<ClientConfig>),
@@ -113,7 +113,7 @@ impl Client {
                 let trusted = Trusted::Accounts(trusted.accounts.clone());
                 Trust::Identity(MutualTls::new(identity.clone(), trusted, &[]).speaking(versions))
             }
-            None => Trust::Files(Self::files(settings, versions)?),
+            None => Trust::Files(Box::new(Self::files(settings, versions)?)),
         };
         Ok(Self { settings: settings.clone(), start, trust })
     }
