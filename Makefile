@@ -39,7 +39,7 @@ test-long: ## Run the scenarios on a real cluster that take minutes each (part o
 
 .PHONY: test-unit
 test-unit: ## Run the tests that need no cluster (the API server's among them)
-	$(CARGO) test --no-fail-fast --workspace --lib --bins --test apiserver --test cache --test files --test http --test http2 --test identity --test kv --test l4 --test policy_api --test process --test snapshot
+	$(CARGO) test --no-fail-fast --workspace --lib --bins --test apiserver --test cache --test files --test http --test http2 --test identity --test kv --test l4 --test policy_api --test process --test re2 --test snapshot
 
 .PHONY: test-unsafe
 test-unsafe: ## Run the tests of the modules with unsafe code under AddressSanitizer

@@ -1,22 +1,66 @@
-//! Regular expressions of routes. The operator checks them as sidecars read them.
+//! Regular expressions in routes and authentication rules.
+
+mod re2;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// Largest program that a user's expression may become.
-const LARGEST: usize = 256 * 1024;
+use crate::units::UnitError;
 
-/// The expression that matches what all of a value is like.
-pub fn whole_expression(text: &str) -> Result<Regex, regex::Error> {
-    // What is wrong with it is to be said of the user's own text.
-    build(text)?;
-    build(&format!("^(?:{text})$"))
+/// Maximum size of one compiled expression.
+const MAX_COMPILED_BYTES: usize = 2 << 20;
+
+/// Like [`MAX_COMPILED_BYTES`], for an expression that is not RE2.
+const MAX_LEGACY_BYTES: usize = 256 << 10;
+
+/// A regular expression that must match a whole value. Syntax and meaning are those of RE2 in Go, which the API server
+/// and most gateways use.
+#[derive(Debug, Clone)]
+pub struct Expression(Regex);
+
+impl Expression {
+    pub fn new(pattern: &str) -> Result<Self, UnitError> {
+        let compiled = re2::translate(pattern).map_err(|error| error.to_string()).and_then(|translated| {
+            build(&anchored(&translated), true, MAX_COMPILED_BYTES).map_err(|error| cause(&error))
+        });
+        compiled.or_else(|cause| legacy(pattern).ok_or(cause)).map(Self).map_err(|cause| {
+            let message = format!("{pattern:?} is not a regular expression that can be used: {cause}");
+            UnitError::new(message, "write one in the syntax of RE2, without look-around and references")
+        })
+    }
+
+    pub fn is_match(&self, value: &[u8]) -> bool {
+        if value.is_ascii() {
+            return self.0.is_match(value);
+        }
+        // Go reads each byte of invalid UTF-8 as U+FFFD.
+        let chars = value.utf8_chunks().flat_map(|chunk| {
+            chunk.valid().chars().chain(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER))
+        });
+        self.0.is_match(chars.collect::<String>().as_bytes())
+    }
 }
 
-/// As in RE2, `\w` and the like are of ASCII, which also makes much smaller programs. Only an expression that names other characters is read by
-/// those of Unicode.
-fn build(text: &str) -> Result<Regex, regex::Error> {
-    let build = |unicode| RegexBuilder::new(text).unicode(unicode).size_limit(LARGEST).build();
-    build(false).or_else(|_| build(true))
+/// Compiles a pattern that only the `regex` crate understands, such as `(?x)`. Stored configurations may have one.
+fn legacy(pattern: &str) -> Option<Regex> {
+    let build = |pattern: &str| {
+        [false, true].into_iter().find_map(|unicode| build(pattern, unicode, MAX_LEGACY_BYTES).ok())
+    };
+    // `a)|(b` is valid only inside the anchoring group.
+    build(pattern)?;
+    build(&anchored(pattern))
+}
+
+fn anchored(pattern: &str) -> String {
+    format!("^(?:{pattern})$")
+}
+
+fn build(pattern: &str, unicode: bool, size_limit: usize) -> Result<Regex, regex::Error> {
+    RegexBuilder::new(pattern).unicode(unicode).size_limit(size_limit).build()
+}
+
+/// Returns the cause without the translated pattern, which the user did not write.
+fn cause(error: &regex::Error) -> String {
+    error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }
 
 #[cfg(test)]
@@ -24,18 +68,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_mean_what_they_mean_in_re2() {
-        for (text, value, matches) in [
+    fn matches_whole_values_as_re2() {
+        for (pattern, value, matches) in [
             (r"/\w{64}", &*format!("/{}", "a".repeat(64)), true),
+            ("/[^/]{1,1000}", "/é", true),
             (r"\w+", "café", false),
             ("[à-ÿ]+", "é", true),
             (r"\p{Greek}+", "α", true),
             ("a|b", "ab", false),
+            (r"/[\w-.]+", "/a-b.c", true),
+            ("/users/{id}", "/users/{id}", true),
+            ("/[^[]+", "/a", true),
+            (r"/\Qv1.0\E/.*", "/v1x0/", false),
+            ("[a&&b]", "&", true),
         ] {
-            assert_eq!(whole_expression(text).unwrap().is_match(value.as_bytes()), matches, "{text}");
+            assert_eq!(Expression::new(pattern).unwrap().is_match(value.as_bytes()), matches, "{pattern}");
         }
-        for text in ["(?=a)", "a)|(b", r"(a)\1", "a{1000}{1000}"] {
-            assert!(whole_expression(text).is_err(), "{text}");
+    }
+
+    #[test]
+    fn keeps_accepting_regex_crate_syntax() {
+        for pattern in ["(?x) a ", r"\u0061", "a**", "a{1,1001}"] {
+            assert!(Expression::new(pattern).unwrap().is_match(b"a"), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn names_the_cause_of_a_rejection() {
+        for (pattern, cause) in [
+            ("(?=a)", "unsupported group"),
+            ("a)|(b", "unexpected )"),
+            (r"(a)\1", "invalid escape"),
+            ("a{1000}{1000}", "nested repetition"),
+            (r"\pL{1000}", "size limit"),
+        ] {
+            let message = Expression::new(pattern).unwrap_err().message;
+            assert!(message.contains(cause), "{message}");
         }
     }
 }

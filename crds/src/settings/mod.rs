@@ -50,7 +50,7 @@ pub use balance::{BackendLimits, Balance, L4Balance, OutlierDetection, TrafficDi
 pub use cache::{Addressing, CacheSettings, KmsObjects, MAX_PUBLIC_PREFIXES};
 pub use check_ways::{TCP_WAYS, UDP_WAYS, any_of};
 pub use dns::{DnsBackend, DnsGrouping, DnsRecord};
-pub use expression::whole_expression;
+pub use expression::Expression;
 pub use external::{ExternalSettings, LONGEST_QUESTION, MAX_RESPONSE_HEADERS};
 pub use files::{
     FileCheck, FileItemSettings, FilesSettings, MAX_FILES, MAX_KEY, ReloadMethod, ReloadSettings,

@@ -1,8 +1,6 @@
 //! What sidecars refuse in a rule, though Gateway API lets it through. They would refuse the whole configuration for it. No client required.
 
-use crds::config::{
-    FieldMatchType, HeaderModifier, PathMatchType, RouteFilter, RouteMatch, whole_expression,
-};
+use crds::config::{Expression, FieldMatchType, HeaderModifier, PathMatchType, RouteFilter, RouteMatch};
 use hyper::header::HeaderName;
 
 pub(super) fn check_match(one: &RouteMatch) -> Result<(), String> {
@@ -14,7 +12,7 @@ pub(super) fn check_match(one: &RouteMatch) -> Result<(), String> {
     let of_path = (one.path.kind == PathMatchType::RegularExpression).then_some(&one.path.value);
     let of_fields = fields.filter(|field| field.kind == FieldMatchType::RegularExpression);
     let mut expressions = of_path.into_iter().chain(of_fields.map(|field| &field.value));
-    match expressions.find(|text| whole_expression(text).is_err()) {
+    match expressions.find(|text| Expression::new(text).is_err()) {
         Some(text) => Err(format!("{text:?} is not a regular expression in the syntax of RE2")),
         None => Ok(()),
     }

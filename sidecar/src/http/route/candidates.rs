@@ -5,8 +5,7 @@
 
 use std::{borrow::Cow, cmp::Reverse, collections::HashMap};
 
-use crds::config::{FieldMatch, FieldMatchType, HttpMethod, RouteMatch, whole_expression};
-use regex::bytes::Regex;
+use crds::config::{Expression, FieldMatch, FieldMatchType, HttpMethod, RouteMatch};
 
 use super::view::RequestView;
 use crate::problem::Problem;
@@ -49,7 +48,7 @@ enum Field {
 #[derive(Debug)]
 enum Expected {
     Text(Box<[u8]>),
-    Expression(Regex),
+    Expression(Expression),
 }
 
 impl Candidates {
@@ -166,14 +165,8 @@ impl Expected {
 }
 
 /// One that must match all of a value.
-pub(super) fn expression(text: &str, field: &str, problems: &mut Vec<Problem>) -> Option<Regex> {
-    let problem = |error: regex::Error| {
-        let error = error.to_string();
-        let cause = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        let message = format!("{text:?} is not a regular expression that can be used: {cause}");
-        Problem::at(field, message, "write one in the syntax of RE2, without look-around and references")
-    };
-    whole_expression(text).map_err(|error| problems.push(problem(error))).ok()
+pub(super) fn expression(text: &str, field: &str, problems: &mut Vec<Problem>) -> Option<Expression> {
+    Expression::new(text).map_err(|error| problems.push(Problem::at(field, error.message, error.remedy))).ok()
 }
 
 #[cfg(test)]

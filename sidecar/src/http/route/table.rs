@@ -4,8 +4,7 @@
 
 use std::collections::HashMap;
 
-use crds::config::{HttpRoute, PathMatchType, RouteMatch};
-use regex::bytes::Regex;
+use crds::config::{Expression, HttpRoute, PathMatchType, RouteMatch};
 
 use super::{
     candidates::{Candidate, Candidates, expression},
@@ -18,7 +17,7 @@ use crate::problem::Problem;
 #[derive(Debug, Default)]
 pub(super) struct RouteTable {
     exact: HashMap<Box<[u8]>, Candidates>,
-    expressions: Vec<(Regex, Candidate)>,
+    expressions: Vec<(Expression, Candidate)>,
     /// Without the slash at the end.
     prefixes: HashMap<Box<[u8]>, Candidates>,
 }
@@ -219,6 +218,6 @@ mod tests {
         RouteTable::new(&[route.unwrap()], &mut problems);
         let fields: Vec<_> = problems.iter().map(|problem| &*problem.path).collect();
         assert_eq!(fields, ["routes[0].matches[1].headers[0].value", "routes[0].matches[1].path.value"]);
-        assert!(problems[1].message.contains("unclosed group"), "{}", problems[1].message);
+        assert!(problems[1].message.contains("missing closing )"), "{}", problems[1].message);
     }
 }
