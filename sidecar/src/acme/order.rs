@@ -18,7 +18,7 @@ use super::{
 use crate::{
     http::HttpChallenge,
     net::tls::{AlpnChallenge, IssuedCertificate},
-    problem::Problem,
+    problem::certificate_error,
 };
 
 /// Of a whole order. Authorities look from several places of the world, one after the other.
@@ -82,10 +82,10 @@ impl CertificateOrder<'_> {
         let name = self.host.as_str().trim_end_matches('.').to_ascii_lowercase();
         let mut order = self.begin(&account, &name).await?;
         self.prove(&mut order, &name).await?;
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Problem::from)?;
-        let mut request = CertificateParams::new([name]).map_err(Problem::from)?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?;
+        let mut request = CertificateParams::new([name]).map_err(certificate_error)?;
         request.distinguished_name = DistinguishedName::new();
-        let request = request.serialize_request(&key).map_err(Problem::from)?;
+        let request = request.serialize_request(&key).map_err(certificate_error)?;
         order.finalize_csr(request.der()).await.map_err(|error| self.authority.error(error))?;
         let chain = order.poll_certificate(&RETRIES).await.map_err(|error| self.authority.error(error))?;
         Ok(key.serialize_pem() + &chain)

@@ -2,7 +2,7 @@
 
 use std::{mem::discriminant, sync::Arc, time::Duration};
 
-use super::{KvSocket, Problem, listeners::AnyListener};
+use super::{KvSocket, Problem};
 use crds::{
     config::{
         Acme, AwsCredentials, BackendSource, Files, HttpListener, Identity, KvStore, PolicyReference,
@@ -157,7 +157,11 @@ impl CheckedListener {
 
     /// Where it gets its certificates, if the sidecar orders them itself.
     pub fn acme(&self) -> Option<&Acme> {
-        self.as_any()?.acme()
+        match self {
+            Self::Http(http) => http.tls.as_ref()?.acme.as_ref(),
+            Self::Tcp(tcp) => tcp.tls.as_ref()?.settings.acme.as_ref(),
+            Self::Udp(_) | Self::Kv(_) => None,
+        }
     }
 
     /// Whether it is one of the key-value store.
@@ -172,16 +176,11 @@ impl CheckedListener {
 
     /// As the one at this place among those of its kind; none for one of the store.
     fn at(&self, index: usize) -> Option<Listener<'_, WeightedSource>> {
-        Some(self.as_any()?.at(index))
-    }
-
-    /// None for one of the store.
-    fn as_any(&self) -> Option<AnyListener<'_>> {
-        Some(match self {
-            Self::Http(http) => AnyListener::Http(http),
-            Self::Tcp(tcp) => AnyListener::Tcp(tcp),
-            Self::Udp(udp) => AnyListener::Udp(udp),
-            Self::Kv(_) => return None,
-        })
+        match self {
+            Self::Http(http) => Some(http.at(index)),
+            Self::Tcp(tcp) => Some(tcp.at(index)),
+            Self::Udp(udp) => Some(udp.at(index)),
+            Self::Kv(_) => None,
+        }
     }
 }

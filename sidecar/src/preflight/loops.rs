@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use crate::{
     balance::{BackendSet, Endpoint},
-    config::{Checked, CheckedListener, Problem, lines::Lines},
+    config::{Checked, CheckedListener, Lines, Problem},
     discovery::Graph,
     dns::{Lookup, SystemDns},
     net::Listens,

@@ -5,7 +5,7 @@ use futures::future::join_all;
 
 use crate::{
     cache::{Cache, Metrics},
-    config::{Checked, CheckedListener, Problem, lines::Lines},
+    config::{Checked, CheckedListener, Lines, Problem},
 };
 
 /// Has a small object written, read, listed and deleted in each. `text` is what `config` was read from, for the lines.

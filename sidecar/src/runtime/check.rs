@@ -11,7 +11,7 @@ use crate::{
     acme,
     balance::HealthChecks,
     cache::Cache,
-    config::{Checked, CheckedListener, Problem, lines::Lines as FileLines},
+    config::{Checked, CheckedListener, Lines as FileLines, Problem},
     credentials,
     http::{Caches, HttpChallenge, Keyring, SharedServices},
     kv,

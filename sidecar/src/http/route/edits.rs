@@ -3,12 +3,9 @@
 use crds::config::{HeaderModifier, PathModifier};
 
 use super::path::split;
-use crate::{
-    http::{
-        message::{RequestHead, lines, reads_as},
-        reply::Refusal,
-    },
-    problem::Problem,
+use crate::http::{
+    message::{RequestHead, lines, reads_as},
+    reply::Refusal,
 };
 
 /// Changes of headers.
@@ -21,8 +18,7 @@ pub(in crate::http) struct HeaderEdits {
 }
 
 impl HeaderEdits {
-    /// `field` is that of the changes.
-    pub(super) fn new(changes: Option<&HeaderModifier>, field: &str, problems: &mut Vec<Problem>) -> Self {
+    pub(super) fn new(changes: Option<&HeaderModifier>) -> Self {
         let Some(HeaderModifier { set, add, remove }) = changes else { return Self::default() };
         let mut edits = Self::default();
         let lists = [("set", set), ("add", add)];
@@ -35,15 +31,6 @@ impl HeaderEdits {
             edits.lines.extend_from_slice(format!("{}: {}\r\n", header.name, header.value).as_bytes());
         }
         edits.removed.extend(remove.iter().cloned());
-        for name in changes.into_iter().flat_map(HeaderModifier::framing) {
-            let remedy = match name.eq_ignore_ascii_case("host") {
-                true => "write a filter of type URLRewrite with hostname",
-                false => "remove it",
-            };
-            let message =
-                format!("{name} cannot be changed: it says how the message is to be read, or where it goes");
-            problems.push(Problem::at(field, message, remedy));
-        }
         edits
     }
 
@@ -137,10 +124,9 @@ mod tests {
 
     #[test]
     fn what_a_route_sets_or_removes_is_not_added_before() {
-        let mut problems = Vec::new();
         let changes =
             serde_yaml::from_str("{set: [{name: x-real-ip, value: a}], remove: [X_Forwarded-Host]}").ok();
-        let edits = HeaderEdits::new(changes.as_ref(), "", &mut problems);
+        let edits = HeaderEdits::new(changes.as_ref());
         let mut added = b"X-Forwarded-For: b\r\nX-Real-IP: b\r\nX-Forwarded-Host: c\r\n".to_vec();
         edits.apply(&mut added);
         assert_eq!(String::from_utf8_lossy(&added), "X-Forwarded-For: b\r\nx-real-ip: a\r\n");
@@ -149,17 +135,13 @@ mod tests {
     }
 
     #[test]
-    fn what_frames_a_message_and_what_is_signed_stays() {
+    fn rejects_edits_of_signed_headers() {
         let changes = "{set: [{name: Range, value: a}], add: [{name: host, value: b}], remove: [X-A, Transfer-Encoding]}";
-        let mut problems = Vec::new();
-        let edits =
-            HeaderEdits::new(serde_yaml::from_str(changes).ok().as_ref(), "filters[0]", &mut problems);
+        let edits = HeaderEdits::new(serde_yaml::from_str(changes).ok().as_ref());
         assert_eq!(
             (&edits.removed[..], &*edits.lines),
             (&["Range", "X-A", "Transfer-Encoding"].map(str::to_owned)[..], &b"Range: a\r\nhost: b\r\n"[..])
         );
-        let messages: Vec<_> = problems.iter().map(ToString::to_string).collect();
-        assert!(messages.len() == 2 && messages[0].contains("URLRewrite"), "{messages:?}");
         let signed = request(
             "/",
             "Authorization: AWS4-HMAC-SHA256 Credential=a, SignedHeaders=host;range, Signature=b\r\n",

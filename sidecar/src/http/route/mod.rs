@@ -4,7 +4,6 @@
 
 mod canary;
 mod candidates;
-mod check;
 mod counters;
 mod edits;
 mod matches;
@@ -23,17 +22,16 @@ use std::{
     time::Duration,
 };
 
-use crds::config::{BackendSource, HttpListener, HttpRoute, RouteFilter, RouteFilterType, RouteTimeouts};
+use crds::config::{BackendSource, HttpListener, HttpRoute, RouteFilterType, RouteTimeouts};
 
+pub(super) use self::{
+    counters::RouteCounters, edits::HeaderEdits, matches::Matches, mirror::Mirror, view::RequestView,
+};
 use self::{
-    check::check,
     edits::PathEdit,
     redirect::Redirect,
     split::{Drawn, Fitness, Split},
     table::{Found, RouteTable},
-};
-pub(super) use self::{
-    counters::RouteCounters, edits::HeaderEdits, matches::Matches, mirror::Mirror, view::RequestView,
 };
 use super::{
     message::{Method, RequestHead},
@@ -128,12 +126,11 @@ impl Routes {
         }
         let mut problems = Vec::new();
         let table = RouteTable::new(&config.routes, &mut problems);
-        let routes = config.routes.iter().enumerate().map(|(index, route)| {
-            check(config, index, route, &mut problems);
+        let routes = config.routes.iter().map(|route| {
             let counters = before.and_then(|before| before.counters(route));
             let invalid = route.backend_refs.iter().map(|backend| invalid(config, &backend.name)).collect();
             let retry = RetryPolicy::new(&config.settings.retries.policy, route.retry.as_ref());
-            Route::new(route, &format!("routes[{index}]"), retry, invalid, counters, &mut problems)
+            Route::new(route, retry, invalid, counters)
         });
         let routes = routes.collect();
         if !problems.is_empty() {
@@ -239,26 +236,18 @@ impl Routes {
 impl Route {
     fn new(
         config: &HttpRoute,
-        field: &str,
         retry: RetryPolicy,
         invalid: Vec<Option<String>>,
         counters: Option<Arc<RouteCounters>>,
-        problems: &mut Vec<Problem>,
     ) -> Self {
-        let find = |kind| config.filters.iter().enumerate().find(|(_, filter)| filter.kind == kind);
-        let mut headers = |kind, changes: fn(&RouteFilter) -> Option<&crds::config::HeaderModifier>| {
-            let (index, filter) = find(kind).unzip();
-            let field = format!("{field}.filters[{}]", index.unwrap_or_default());
-            HeaderEdits::new(filter.and_then(changes), &field, problems)
-        };
-        let request =
-            headers(RouteFilterType::RequestHeaderModifier, |filter| filter.request_header_modifier.as_ref());
-        let response = headers(RouteFilterType::ResponseHeaderModifier, |filter| {
-            filter.response_header_modifier.as_ref()
-        });
-        let redirect = find(RouteFilterType::RequestRedirect);
-        let redirect = redirect.and_then(|(_, filter)| filter.request_redirect.as_ref());
-        let rewrite = find(RouteFilterType::UrlRewrite).and_then(|(_, filter)| filter.url_rewrite.as_ref());
+        let find = |kind| config.filters.iter().find(|filter| filter.kind == kind);
+        let request = find(RouteFilterType::RequestHeaderModifier);
+        let request = HeaderEdits::new(request.and_then(|filter| filter.request_header_modifier.as_ref()));
+        let response = find(RouteFilterType::ResponseHeaderModifier);
+        let response = HeaderEdits::new(response.and_then(|filter| filter.response_header_modifier.as_ref()));
+        let redirect =
+            find(RouteFilterType::RequestRedirect).and_then(|filter| filter.request_redirect.as_ref());
+        let rewrite = find(RouteFilterType::UrlRewrite).and_then(|filter| filter.url_rewrite.as_ref());
         Self {
             split: Split::new(config),
             avoids_down: config.uses_others(),

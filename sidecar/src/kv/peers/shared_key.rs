@@ -15,7 +15,7 @@ use rustls::{
 
 use crate::{
     net::tls::Mutual,
-    problem::{Problem, REPORT},
+    problem::{Problem, REPORT, certificate_error, tls_error},
     watched_file,
 };
 
@@ -54,22 +54,26 @@ impl SharedKey {
     /// A new certificate by the CA of this group: those of other groups with the same key do not take it.
     pub fn certificate(&self, group: &str) -> Result<Mutual, Problem> {
         let authority = [PKCS8.as_slice(), &self.derive(&[CA, group.as_bytes()])?].concat();
-        let authority = KeyPair::from_pkcs8_der_and_sign_algo(&authority.into(), &PKCS_ED25519)?;
-        let mut params = params("key-value group")?;
+        let authority = KeyPair::from_pkcs8_der_and_sign_algo(&authority.into(), &PKCS_ED25519)
+            .map_err(certificate_error)?;
+        let mut params = params("key-value group").map_err(certificate_error)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let mut roots = RootCertStore::empty();
-        roots.add(params.self_signed(&authority)?.der().clone())?;
+        roots
+            .add(params.self_signed(&authority).map_err(certificate_error)?.der().clone())
+            .map_err(tls_error)?;
 
-        let key = KeyPair::generate()?;
-        let mut own = self::params("key-value peer")?;
+        let key = KeyPair::generate().map_err(certificate_error)?;
+        let mut own = self::params("key-value peer").map_err(certificate_error)?;
         own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         own.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let certificate = own.signed_by(&key, &Issuer::from_params(&params, &authority))?;
+        let certificate =
+            own.signed_by(&key, &Issuer::from_params(&params, &authority)).map_err(certificate_error)?;
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
         let certified = CertifiedKey::from_der(vec![certificate.der().clone()], key, &default_provider());
-        Mutual::new(certified?, roots)
+        Mutual::new(certified.map_err(tls_error)?, roots)
     }
 
     fn derive(&self, purpose: &[&[u8]]) -> Result<[u8; 32], Problem> {

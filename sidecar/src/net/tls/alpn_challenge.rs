@@ -13,7 +13,7 @@ use rustls::{
 };
 
 use super::PROVIDER;
-use crate::problem::Problem;
+use crate::problem::{Problem, certificate_error, tls_error};
 
 const PROTOCOL: &[u8] = b"acme-tls/1";
 
@@ -30,16 +30,17 @@ struct Proof {
 impl AlpnChallenge {
     /// Shows for this host the digest of what the authority has asked for.
     pub fn show(&self, host: &str, digest: &[u8]) -> Result<(), Problem> {
-        let mut params = CertificateParams::new([host.to_owned()])?;
+        let mut params = CertificateParams::new([host.to_owned()]).map_err(certificate_error)?;
         params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
-        let key = KeyPair::generate()?;
-        let certificate = params.self_signed(&key)?;
+        let key = KeyPair::generate().map_err(certificate_error)?;
+        let certificate = params.self_signed(&key).map_err(certificate_error)?;
         let key: PrivateKeyDer<'static> = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
         // Not checked against each other: webpki does not know the extension that the proof is in.
-        let key = PROVIDER.key_provider.load_private_key(key)?;
+        let key = PROVIDER.key_provider.load_private_key(key).map_err(tls_error)?;
         let certified = CertifiedKey::new(vec![certificate.der().clone()], key);
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_safe_default_protocol_versions()?
+            .with_safe_default_protocol_versions()
+            .map_err(tls_error)?
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         config.alpn_protocols = vec![PROTOCOL.to_vec()];

@@ -22,7 +22,10 @@ use webpki::RawPublicKeyEntity;
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate, x509::X509Version};
 
 use super::PROVIDER;
-use crate::{problem::Problem, watched_file::digest};
+use crate::{
+    problem::{Problem, tls_error},
+    watched_file::digest,
+};
 
 /// The trusted certificates.
 #[derive(Debug, Clone)]
@@ -198,7 +201,7 @@ impl Clients {
         } else {
             let authorities = Arc::new(anchors.authorities.clone());
             let builder = WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(&PROVIDER));
-            Some(builder.build().map_err(|error| Error::General(error.to_string()))?)
+            Some(builder.build().map_err(|error| Error::General(error.to_string())).map_err(tls_error)?)
         };
         Ok(Self { anchors, signed, required })
     }

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     net::{Socket, Stream, postgres},
-    problem::Problem,
+    problem::{Problem, tls_error},
 };
 
 /// Sessions kept for one backend, under its one name.
@@ -121,7 +121,8 @@ impl Client {
     /// Trusts servers whose certificate is of these CAs and for the name that is connected to.
     pub fn trusting(roots: Arc<RootCertStore>) -> Result<Self, Problem> {
         let config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_safe_default_protocol_versions()?
+            .with_safe_default_protocol_versions()
+            .map_err(tls_error)?
             .with_root_certificates(roots)
             .with_no_client_auth();
         let trust = Trust::Roots(Arc::new(config));
@@ -249,7 +250,8 @@ fn trusting(
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Problem> {
     Ok(ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
-        .with_protocol_versions(versions)?
+        .with_protocol_versions(versions)
+        .map_err(tls_error)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(servers)))
 }

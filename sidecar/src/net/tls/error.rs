@@ -1,18 +1,6 @@
 //! Why TLS cannot be set up.
 
-use crate::problem::{Problem, REPORT};
-
-impl From<rustls::Error> for Problem {
-    fn from(error: rustls::Error) -> Self {
-        Self::new(format!("TLS cannot be set up: {error}"), REPORT)
-    }
-}
-
-impl From<rcgen::Error> for Problem {
-    fn from(error: rcgen::Error) -> Self {
-        Self::new(format!("no certificate can be made: {error}"), REPORT)
-    }
-}
+use crate::problem::Problem;
 
 pub(super) fn no_certificate() -> Problem {
     Problem::new("no certificate is given", "write certificateFile and keyFile, acme or selfSigned")

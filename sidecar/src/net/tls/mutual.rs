@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     net::{Socket, Stream},
-    problem::Problem,
+    problem::{Problem, tls_error},
 };
 
 const HANDSHAKE: Duration = Duration::from_secs(10);
@@ -54,14 +54,16 @@ impl Mutual {
         let (resolver, anchors) = (Arc::new(SingleCertAndKey::from(certified)), Arc::new(anchors));
         let clients = Arc::new(Clients::new(Arc::clone(&anchors), true)?);
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_protocol_versions(&[&TLS13])?
+            .with_protocol_versions(&[&TLS13])
+            .map_err(tls_error)?
             .with_client_cert_verifier(clients)
             .with_cert_resolver(resolver.clone());
         // Connections last, and each new one verifies again.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_protocol_versions(&[&TLS13])?
+            .with_protocol_versions(&[&TLS13])
+            .map_err(tls_error)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Servers::Nameless(anchors)))
             .with_client_cert_resolver(resolver);

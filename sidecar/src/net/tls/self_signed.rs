@@ -10,7 +10,7 @@ use rustls::{
 };
 
 use super::{PROVIDER, material::KeyPair};
-use crate::problem::Problem;
+use crate::problem::{Problem, tls_error};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -38,7 +38,8 @@ pub(super) fn make(settings: &SelfSigned) -> Result<(KeyPair, String), Problem> 
     let certificate = params.self_signed(&key).map_err(failed)?;
     let pem = certificate.pem();
     let key: PrivateKeyDer<'static> = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
-    let certified = CertifiedKey::from_der(vec![certificate.der().clone()], key, &PROVIDER)?;
+    let certified =
+        CertifiedKey::from_der(vec![certificate.der().clone()], key, &PROVIDER).map_err(tls_error)?;
     let expires = (now + VALID).duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     Ok((KeyPair { certified, expires: i64::try_from(expires).unwrap_or(i64::MAX) }, pem))
 }

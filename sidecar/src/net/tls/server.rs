@@ -31,7 +31,7 @@ use super::{
 use crate::{
     limits::OncePerMinute,
     net::{Socket, Stream},
-    problem::Problem,
+    problem::{Problem, tls_error},
 };
 
 /// A client that has not finished its handshake after this time is cut off.
@@ -242,7 +242,8 @@ fn config(
     spoken: &Spoken,
 ) -> Result<Built<ServerConfig>, Problem> {
     let builder = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
-        .with_protocol_versions(&spoken.versions)?;
+        .with_protocol_versions(&spoken.versions)
+        .map_err(tls_error)?;
     let expires = pair.as_ref().map(|pair| pair.expires);
     let resolver = CertificateResolver::new(pair.map(NamedCertificate::of), NamedCertificates::clone(others));
     let mut config = match clients {
@@ -256,6 +257,6 @@ fn config(
     config.alpn_protocols = spoken.alpn.clone();
     config.ignore_client_order = true;
     // Sessions are resumed from tickets that clients keep: nothing is stored, and threads share no lock.
-    config.ticketer = Ticketer::new()?;
+    config.ticketer = Ticketer::new().map_err(tls_error)?;
     Ok(Built { value: config, expires })
 }

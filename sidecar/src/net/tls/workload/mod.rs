@@ -20,7 +20,10 @@ use super::{
     material::{Contents, KeyPair, Named, PairPaths, Paths},
     peers::account,
 };
-use crate::{clock::now, problem::Problem};
+use crate::{
+    clock::now,
+    problem::{Problem, tls_error},
+};
 
 /// The sidecar's current certificate, and the CAs by which it authenticates others. Clones share.
 #[derive(Debug, Clone, Default)]
@@ -91,7 +94,8 @@ impl Credentials {
     pub fn as_client(&self) -> Result<Option<ClientConfig>, Problem> {
         let Some(own) = self.own() else { return Ok(None) };
         let config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_safe_default_protocol_versions()?
+            .with_safe_default_protocol_versions()
+            .map_err(tls_error)?
             .with_root_certificates(Arc::clone(&self.roots))
             .with_client_cert_resolver(own.certified.clone());
         Ok(Some(config))

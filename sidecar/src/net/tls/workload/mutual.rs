@@ -27,7 +27,7 @@ use crate::{
         trust::Servers,
         version::versions,
     },
-    problem::Problem,
+    problem::{Problem, tls_error},
 };
 
 /// The two sides of TLS between sidecars, rebuilt whenever the identity or the CAs change.
@@ -67,10 +67,12 @@ impl MutualTls {
                 Arc::clone(credentials.roots()),
                 Arc::clone(&PROVIDER),
             );
-            let clients = clients.build().map_err(|error| Error::General(error.to_string()))?;
+            let clients =
+                clients.build().map_err(|error| Error::General(error.to_string())).map_err(tls_error)?;
             let verifier = Clients { signed: clients, peers: self.peers(own) };
             let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
-                .with_protocol_versions(&self.versions)?
+                .with_protocol_versions(&self.versions)
+                .map_err(tls_error)?
                 .with_client_cert_verifier(Arc::new(verifier))
                 .with_cert_resolver(own.certified.clone());
             config.alpn_protocols.clone_from(&self.alpn);
@@ -86,7 +88,8 @@ impl MutualTls {
             let verifier =
                 Servers::Trusted { roots: Arc::clone(credentials.roots()), peers: self.peers(own) };
             let mut config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
-                .with_protocol_versions(&self.versions)?
+                .with_protocol_versions(&self.versions)
+                .map_err(tls_error)?
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(verifier))
                 .with_client_cert_resolver(own.certified.clone());

@@ -1,11 +1,25 @@
-//! What must fit together in the routes of a listener, since a file has passed no API server. Pure.
+//! Rules of an HTTP listener's routes and of its other request matches.
 
-use crds::config::{Authentication, HttpListener, HttpRoute, MirrorRef};
+use crds::config::{
+    Authentication, Expression, FieldMatchType, HeaderModifier, HttpListener, HttpRoute, MirrorRef,
+    PathMatch, PathMatchType, RouteMatch,
+};
 
-use crate::problem::Problem;
+use super::Problem;
 
-/// What must fit together.
-pub(super) fn check(listener: &HttpListener, index: usize, route: &HttpRoute, problems: &mut Vec<Problem>) {
+/// Returns the errors, with paths relative to the listener.
+pub(super) fn check(listener: &HttpListener) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (index, route) in listener.routes.iter().enumerate() {
+        check_route(listener, index, route, &mut problems);
+    }
+    for (index, rule) in listener.authentication.iter().flat_map(|settings| &settings.public).enumerate() {
+        problems.extend(check_path(&rule.path, &format!("authentication.public[{index}]")));
+    }
+    problems
+}
+
+fn check_route(listener: &HttpListener, index: usize, route: &HttpRoute, problems: &mut Vec<Problem>) {
     let path = format!("routes[{index}]");
     if let Some(first) = listener.routes[..index].iter().position(|other| other.name == route.name) {
         let message = format!("routes[{first}] is named {:?} too", route.name);
@@ -42,17 +56,52 @@ pub(super) fn check(listener: &HttpListener, index: usize, route: &HttpRoute, pr
         let remedy = "add authentication to the listener, or responseHeaders to its external; or split by a header or cookie";
         problems.push(Problem::at(format!("{path}.splitBy.user"), "no client has a name here", remedy));
     }
-    for place in 0..route.filters.len() {
+    for (place, request) in route.matches.iter().enumerate() {
+        check_match(request, &format!("{path}.matches[{place}]"), problems);
+    }
+    for (place, filter) in route.filters.iter().enumerate() {
         let path = format!("{path}.filters[{place}]");
         if let Some((message, remedy)) = route.misfit(place) {
-            problems.push(Problem::at(path, message, remedy));
+            problems.push(Problem::at(&path, message, remedy));
+        }
+        let modifiers = filter.request_header_modifier.iter().chain(&filter.response_header_modifier);
+        problems.extend(modifiers.flat_map(HeaderModifier::framing).map(|name| framing_header(name, &path)));
+    }
+}
+
+fn check_match(request: &RouteMatch, path: &str, problems: &mut Vec<Problem>) {
+    problems.extend(check_path(&request.path, path));
+    for (list, fields) in [("headers", &request.headers), ("queryParams", &request.query_params)] {
+        for (index, field) in fields.iter().enumerate() {
+            if field.kind == FieldMatchType::RegularExpression {
+                problems.extend(check_expression(&field.value, &format!("{path}.{list}[{index}].value")));
+            }
         }
     }
 }
 
+fn check_path(request: &PathMatch, path: &str) -> Option<Problem> {
+    let is_expression = request.kind == PathMatchType::RegularExpression;
+    is_expression.then(|| check_expression(&request.value, &format!("{path}.path.value")))?
+}
+
+fn check_expression(pattern: &str, path: &str) -> Option<Problem> {
+    Expression::new(pattern).err().map(|error| Problem::at(path, error.message, error.remedy))
+}
+
+fn framing_header(name: &str, path: &str) -> Problem {
+    let remedy = match name.eq_ignore_ascii_case("host") {
+        true => "write a filter of type URLRewrite with hostname",
+        false => "remove it",
+    };
+    let message =
+        format!("{name} cannot be changed: it says how the message is to be read, or where it goes");
+    Problem::at(path, message, remedy)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::Routing;
+    use super::check;
 
     #[test]
     fn a_route_splits_by_users_only_where_they_have_names() {
@@ -62,8 +111,8 @@ mod tests {
             let listener = format!(
                 "{{name: web, port: 80, {sites}, routes: [{{name: a, splitBy: {{{split}}}, {refs}}}], authentication: {authentication}}}"
             );
-            let problems = Routing::new(&serde_yaml::from_str(&listener).unwrap(), None).err();
-            problems.map(|problems| problems.iter().map(|problem| problem.path.clone()).collect::<Vec<_>>())
+            let problems = check(&serde_yaml::from_str(&listener).unwrap());
+            problems.into_iter().map(|problem| problem.path).collect::<Vec<_>>()
         };
         for (split, authentication, field) in [
             ("user: true", "null", Some("routes[0].splitBy.user")),
@@ -75,7 +124,7 @@ mod tests {
             ("user: false", "null", Some("routes[0].splitBy")),
             ("header: a", "null", None),
         ] {
-            let expected = field.map(|field| vec![field.to_owned()]);
+            let expected = Vec::from_iter(field);
             assert_eq!(problem(split, authentication), expected, "{split} {authentication}");
         }
     }
@@ -116,10 +165,20 @@ mod tests {
                 "routes[0].backendRefs[0].name",
                 "cannot name a Service",
             ),
+            (
+                "{name: a, matches: [{headers: [{type: RegularExpression, name: a, value: '(?=a)'}]}]}".to_owned(),
+                "routes[0].matches[0].headers[0].value",
+                "not a regular expression",
+            ),
+            (
+                "{name: a, filters: [{type: RequestHeaderModifier, requestHeaderModifier: {remove: [Host]}}]}".to_owned(),
+                "routes[0].filters[0]",
+                "Host cannot be changed",
+            ),
         ] {
             let listener =
                 format!("{{name: web, port: 80, sites: [{{name: main, backends: []}}], routes: [{routes}]}}");
-            let problems = Routing::new(&serde_yaml::from_str(&listener).unwrap(), None).unwrap_err();
+            let problems = check(&serde_yaml::from_str(&listener).unwrap());
             let [problem] = &problems[..] else { panic!("{routes}: {problems:?}") };
             assert_eq!(problem.path, field, "{routes}");
             assert!(problem.message.contains(expected), "{}", problem.message);

@@ -43,12 +43,10 @@ struct Comparison<'a> {
 
 impl Shape {
     /// `text` is what the value was read from.
-    pub(super) fn of(text: &str, value: &Value) -> Self {
-        // Created for each file: it takes a millisecond, and memory that is not to be held while there is no other file.
-        let root = crds::generate::config_schema();
+    pub(super) fn of(root: &Value, text: &str, value: &Value) -> Self {
         let by_hand = value.get("policy").is_none_or(Value::is_null);
-        let mut comparison = Comparison { root: &root, text, by_hand, found: Self::default() };
-        comparison.compare(&root, value, "");
+        let mut comparison = Comparison { root, text, by_hand, found: Self::default() };
+        comparison.compare(root, value, "");
         comparison.found
     }
 }

@@ -11,7 +11,7 @@ use super::{
 };
 
 /// For a file that is YAML and yet no configuration. The rules are checked for the listeners that can be read.
-pub(super) fn undecodable(text: &str, value: &Value, admin: SocketAddr) -> Rejected {
+pub(super) fn undecodable(schema: &Value, text: &str, value: &Value, admin: SocketAddr) -> Rejected {
     let mut mended = value.clone();
     let ambiguous = sources::mend(&mut mended);
     let http: Vec<Option<HttpListener>> = listeners(&mended, "http");
@@ -30,7 +30,7 @@ pub(super) fn undecodable(text: &str, value: &Value, admin: SocketAddr) -> Rejec
     problems.extend(rules::plain_issuer(value));
     let files = value.get("files").and_then(|files| Files::deserialize(files).ok());
     problems.extend(files.iter().flat_map(file_items::check));
-    let mut rejected = wrong(text, problems, Shape::of(text, value));
+    let mut rejected = wrong(text, problems, Shape::of(schema, text, value));
     if rejected.problems.is_empty() {
         let mut problems = vec![undecoded(value)];
         Lines::of(text).place(&mut problems);

@@ -14,7 +14,7 @@ const NO_ANCHOR: usize = 0;
 
 /// Where the fields of a file are. Empty for what is no YAML.
 #[derive(Debug, Default)]
-pub(crate) struct Lines {
+pub struct Lines {
     /// The first is the file as a whole. Where an alias is, the node of its anchor is named again.
     nodes: Vec<Node>,
     /// The first key that occurs twice in one mapping.
@@ -37,7 +37,7 @@ struct Position {
 }
 
 impl Lines {
-    pub(crate) fn of(text: &str) -> Self {
+    pub fn of(text: &str) -> Self {
         let mut reader = Reader::default();
         for event in Parser::new_from_str_with_options(text, options! { emit_comments: false }) {
             let Ok((event, place)) = event else { break };
@@ -52,7 +52,7 @@ impl Lines {
     }
 
     /// Gives each problem its line and sorts them by line; what was placed before keeps its line.
-    pub(crate) fn place(&self, problems: &mut [Problem]) {
+    pub fn place(&self, problems: &mut [Problem]) {
         for problem in problems.iter_mut() {
             problem.line = problem.line.or_else(|| self.line(&problem.path));
         }

@@ -2,13 +2,13 @@
 
 use std::{
     collections::HashMap,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
 use crds::units::{Address, ListenAddress};
 use serde_json::Value;
 
-use super::{KvSocket, Problem, at::At, common::unique, listeners::Listeners};
+use super::{KV_PEERS, KV_STORE, Problem, at::At, common::unique, listeners::Listeners};
 
 /// Where a listener is in the file, and where it listens.
 struct ListenerSocket<'a> {
@@ -67,16 +67,24 @@ fn sockets<'a>(listeners: &Listeners<'a>) -> Vec<ListenerSocket<'a>> {
         datagrams: listener.is_udp(),
         is_captured: listener.is_captured,
     });
-    let kv = listeners.kv.into_iter().flat_map(KvSocket::of).map(|socket| ListenerSocket {
-        path: socket.field().to_owned(),
-        name: socket.name(),
+    let kv_socket = |path: &str, name, listens, port| ListenerSocket {
+        path: path.to_owned(),
+        name,
         named: false,
-        port: socket.port(),
-        listens: socket.listens().clone(),
+        listens,
+        port,
         datagrams: false,
         is_captured: false,
+    };
+    let clients = listeners.kv.map(|store| {
+        let port = if store.address.ip().is_some() { store.settings.port } else { 0 };
+        kv_socket("kv", KV_STORE, store.address.clone(), port)
     });
-    named.chain(kv).collect()
+    let peers = listeners.kv.and_then(|store| store.peers.as_ref()).map(|peers| {
+        let listens = peers.address.clone().unwrap_or(ListenAddress::Ip(Ipv4Addr::UNSPECIFIED.into()));
+        kv_socket("kv.peers", KV_PEERS, listens, peers.port)
+    });
+    named.chain(clients).chain(peers).collect()
 }
 
 /// Listeners without a port, which only Unix sockets may be. Found in the raw value, so that a listener which cannot be read is

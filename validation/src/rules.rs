@@ -14,7 +14,7 @@ use super::{
     common::{backend_tls, backends, listener_tls, not_zero, outliers, schedule, unique},
     kv, l4,
     listeners::{AnyListener, Listeners},
-    sockets, stack,
+    route_rules, sockets, stack,
 };
 
 /// An attacker between the sidecar and its issuer could take the token, and the identity with it. Found in the raw value, so that it is
@@ -63,6 +63,9 @@ fn http(listener: &HttpListener, at: &mut At<'_>) {
     balance(settings, &mut at.field("hashHeader"));
     outliers(&settings.outlier_detection, at);
     stack::check(listener, at);
+    for problem in route_rules::check(listener) {
+        at.field(problem.path).wrong(problem.message, problem.remedy);
+    }
     let (own, mut names) = (listener.at(0).own_address(), HashMap::new());
     for (index, Site { name, backends, tls, .. }) in listener.sites.iter().enumerate() {
         let at = &mut at.item("sites", index);

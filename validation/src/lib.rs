@@ -1,0 +1,35 @@
+//! Validates a sidecar's configuration without any I/O. The sidecar runs the [`Validator`] on each configuration that it
+//! reads, and the operator on each one that it writes, so the two always agree.
+//!
+//! All errors of a file are reported together, each with its line, field and remedy. An unknown field is an error too,
+//! because it may be a misspelt security setting. In a file from an operator, which may be newer, it is a warning.
+
+mod acme;
+mod at;
+mod common;
+mod diagnose;
+mod file_items;
+mod kv;
+mod l4;
+mod lines;
+mod listeners;
+mod problem;
+mod rejected;
+mod route_rules;
+mod routes;
+mod rules;
+mod shape;
+mod sockets;
+mod sources;
+mod stack;
+mod texts;
+mod unknown;
+mod validator;
+mod yaml;
+
+pub use kv::{KV_PEERS, KV_STORE};
+pub use l4::ALL;
+pub use lines::Lines;
+pub use problem::Problem;
+pub use rejected::Rejected;
+pub use validator::{MAX_SIZE, Validated, Validator};

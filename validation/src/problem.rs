@@ -1,0 +1,84 @@
+//! What is wrong with settings, or with a file that they name: where, why, and what to do about it.
+
+use std::{error::Error, fmt};
+
+/// One thing that the author of a configuration can mend.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// Line of the field, or of what it belongs into when it is missing; `None` where the file has no lines to name.
+    pub line: Option<usize>,
+    /// The field, as in `http[0].sites[1].backends[0]`; empty for all that was read.
+    pub path: String,
+    pub message: String,
+    /// What to do about it.
+    pub remedy: String,
+}
+
+impl Problem {
+    /// A problem whose line is found later, by its path.
+    pub fn at(path: impl Into<String>, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { line: None, path: path.into(), message: message.into(), remedy: remedy.into() }
+    }
+
+    /// Without a field.
+    pub fn new(message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::at("", message, remedy)
+    }
+
+    /// The same with its field below this one.
+    #[must_use]
+    pub fn below(mut self, path: &str) -> Self {
+        let separator = if path.is_empty() || self.path.is_empty() { "" } else { "." };
+        self.path = format!("{path}{separator}{}", self.path);
+        self
+    }
+
+    /// The problem as `check` prints it: `file:line: path: message; remedy`.
+    pub fn in_file<'a>(&'a self, file: &'a str) -> impl fmt::Display + 'a {
+        fmt::from_fn(move |f| {
+            f.write_str(file)?;
+            if let Some(line) = self.line {
+                write!(f, ":{line}")?;
+            }
+            f.write_str(": ")?;
+            self.write_text(f)
+        })
+    }
+
+    fn write_text(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.path.is_empty() {
+            write!(f, "{}: ", self.path)?;
+        }
+        f.write_str(&self.message)?;
+        if self.remedy.is_empty() { Ok(()) } else { write!(f, "; {}", self.remedy) }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(line) = self.line {
+            write!(f, "line {line}: ")?;
+        }
+        self.write_text(f)
+    }
+}
+
+impl Error for Problem {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_is_named_from_the_top() {
+        let problem = Problem::at("caFile", "/ca.crt is empty", "write a certificate");
+        assert_eq!(
+            problem.clone().below("tls").to_string(),
+            "tls.caFile: /ca.crt is empty; write a certificate"
+        );
+        let whole = Problem::new("it is empty", "");
+        assert_eq!(whole.clone().below("tls").to_string(), "tls: it is empty");
+        assert_eq!(whole.below("").to_string(), "it is empty");
+        assert_eq!(problem.below("tls").below("http[0]").path, "http[0].tls.caFile");
+    }
+}
