@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    Problem, Rejected, diagnose, file_items, lines::Lines, listeners::Listeners, routes, rules, shape,
-    sockets, stack, yaml,
+    Problem, Rejected, check_nesting, diagnose, file_items, lines::Lines, listeners::Listeners, routes,
+    rules, shape, sockets, stack, yaml,
 };
 
 /// Largest configuration that is read. A ConfigMap cannot be larger.
@@ -41,6 +41,10 @@ impl Validator {
         let schema = &self.schema;
         let admin = self.admin;
         let text = &*text(bytes)?;
+        check_nesting(text).map_err(|error| {
+            let problem = Problem::new(error.to_string(), "close the brackets that are open at this line");
+            rejected(vec![Problem { line: Some(error.line), ..problem }])
+        })?;
         let value = match yaml::read(text) {
             Ok(value) => value,
             Err(error) => {

@@ -10,12 +10,15 @@ use yaml_edit::{Document, Mapping, ScalarStyle, ScalarValue, Sequence, YamlNode,
 pub enum YamlError {
     #[error(transparent)]
     Syntax(#[from] serde_yaml::Error),
+    #[error("{0} at line {line}", line = .0.line)]
+    Nesting(#[from] validation::NestingError),
     #[error("{0}")]
     Content(String),
 }
 
 /// The value of one document.
 pub(super) fn read(text: &str) -> Result<Value, YamlError> {
+    validation::check_nesting(text)?;
     // By the parser that kubectl's was made from: it is strict, says where a mistake is, and bounds what aliases grow to.
     let strict: serde_yaml::Value = serde_yaml::from_str(text)?;
     if strict.is_null() {

@@ -46,6 +46,7 @@ fn what_is_no_text_is_refused() {
     assert!(message(&vec![b' '; MAX_SIZE + 1]).contains("at most"));
     assert!(message(b"http: \xff").contains("UTF-8"));
     assert!(message(b"  \n").contains("empty"));
+    assert!(message(&[b'['; 40_000]).contains("more than 128 levels"));
 }
 
 #[test]
