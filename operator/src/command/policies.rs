@@ -14,6 +14,7 @@ use super::{
     templates::readable,
     yaml,
 };
+use crate::resolve::validate::policy_errors;
 
 /// Why there are no policies. Their author can fix it.
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +80,7 @@ pub(super) fn read_all(files: &[PathBuf]) -> Result<Read, DocumentError> {
                 if !kind.is_some_and(|kind| schema::KINDS.contains(&kind)) {
                     continue;
                 }
-                match schema::policy(object) {
+                match schema::policy(object).and_then(validate) {
                     Ok(policy) => read.policies.push(policy),
                     Err(found) => read.mistakes.extend(
                         found.into_iter().map(|mistake| located(path, &document, &pointer, object, mistake)),
@@ -90,6 +91,13 @@ pub(super) fn read_all(files: &[PathBuf]) -> Result<Read, DocumentError> {
         }
     }
     Ok(read)
+}
+
+/// Rejects a policy that the API server would store and the operator would not accept.
+fn validate(policy: SidecarPolicy) -> Result<SidecarPolicy, Vec<Mistake>> {
+    let mistake = |problem| Mistake { path: "/spec".to_owned(), problem };
+    let mistakes: Vec<Mistake> = policy_errors(&policy).into_iter().map(mistake).collect();
+    if mistakes.is_empty() { Ok(policy) } else { Err(mistakes) }
 }
 
 fn located(

@@ -30,6 +30,7 @@ use crate::{
         former::{Retained, keep},
         gone::{self, Former},
         resolve,
+        validate::{config_errors, policy_errors},
     },
     sidecars::DesiredConfig,
 };
@@ -138,6 +139,10 @@ fn plan_readable(
             LARGEST_CONFIGURATION / 1024
         );
         return refused("TooLarge", message, count(None));
+    }
+    let errors = versions.values().last().map(|newest| config_errors(&resolution.config, newest));
+    if let Some(message) = errors.and_then(invalid) {
+        return refused("Invalid", message, count(None));
     }
     let desired = DesiredConfig::new(fact.generation, versions.values());
     let (sidecars, reports) = (index.sidecars_of(&fact.key).len(), index.reports.get(&fact.key));
@@ -334,7 +339,7 @@ pub(super) fn unused(fact: &PolicyFact, context: &PlanContext) -> Report {
     let refusal = match &fact.policy {
         Ok(policy) => match check_bounds(policy, &context.settings) {
             Err(error @ InjectError::Bound { .. }) => Some(("OutOfBounds", error.to_string())),
-            _ => None,
+            _ => invalid(policy_errors(policy)).map(|message| ("Invalid", message)),
         },
         Err(error) => Some(("Unreadable", unreadable(error))),
     };
@@ -353,6 +358,11 @@ pub(super) fn unused(fact: &PolicyFact, context: &PlanContext) -> Report {
         ready: good("NoPods", waiting),
     };
     Report { updates, pods: PodCounts::default(), unasked: false }
+}
+
+/// Returns the message of the Accepted condition, or `None` if there are no errors.
+fn invalid(errors: Vec<String>) -> Option<String> {
+    (!errors.is_empty()).then(|| format!("sidecars would reject the configuration: {}", errors.join(". ")))
 }
 
 fn unreadable(error: &str) -> String {
@@ -388,3 +398,7 @@ fn refused(reason: &'static str, message: String, pods: PodCounts) -> Plan {
 #[cfg(test)]
 #[path = "plan_tests.rs"]
 mod tests;
+
+#[cfg(test)]
+#[path = "plan_validation_tests.rs"]
+mod validation_tests;

@@ -94,6 +94,7 @@ fn what_needs_an_identity_is_only_in_the_newest_version() {
     let mut policy = (**fact.policy.as_ref().unwrap()).clone();
     let mut inbound = policy.spec.http[0].clone();
     inbound.name = "inbound".to_owned();
+    inbound.port = Some(8443);
     inbound.tls =
         Some(serde_json::from_value(serde_json::json!({"identity": {"accounts": ["b/web"]}})).unwrap());
     policy.spec.http.push(inbound);

@@ -10,6 +10,7 @@ pub(crate) mod gone;
 mod kv;
 mod protocol;
 pub(crate) mod routes;
+pub(crate) mod validate;
 
 use std::collections::BTreeSet;
 

@@ -1,0 +1,173 @@
+//! Sidecars accept every configuration that the operator writes.
+//!
+//! The property test walks through the space of policies: each step changes one field as the CRD's schema allows, and is
+//! kept if the operator accepts the result. It ignores the CEL rules, so it covers more than an API server would store.
+
+use std::{net::Ipv4Addr, sync::LazyLock};
+
+use fastrand::Rng;
+use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+use regex::Regex;
+use serde_json::{Map, Value, json};
+
+use super::*;
+use crate::{
+    controller::testing::{self, context},
+    index::Guarded,
+};
+
+/// Candidates for string fields, separated by spaces. Each field gets those that its schema allows.
+const STRINGS: &str = r"a web main next 0 80 0s 1ms 5s 10m 13h 0 1Ki 64Mi 2Gi 0640 0a1b 0.0.0.0 ::1 224.0.0.1 unix:/a.sock 10.0.0.0/8
+    10.0.0.1:80 127.0.0.1:8000 a.example.com *.example.com 10.0.0.1 http://a.example.com https://a.example.com/b?c https://[::1]
+    / /a a/ a/b.json Host X-A Authorization Content-Length GET 500-599 shop/web bucket01 eu-central-1 openid
+    arn:aws:iam::123456789012:role/a [\w-.]+ ( (?=a) \pL{1000} {{a}} {{ {{b|none}} é";
+
+static SPEC_SCHEMA: LazyLock<Value> = LazyLock::new(|| {
+    let crd = crds::generate::policy_crd().unwrap();
+    crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"].clone()
+});
+
+fn base_spec() -> Value {
+    let backends = json!([{"service": {"name": "web", "port": 80}}]);
+    let regex = |name: &str| json!({"type": "RegularExpression", "name": name, "value": "a"});
+    let routes = json!([{"name": "all", "matches": [{"path": {"type": "RegularExpression", "value": "/"}, "headers": [regex("a")]}]}]);
+    let template = json!({"text": "{{a}}", "values": [{"name": "a", "key": "a"}]});
+    json!({
+        "http": [{"name": "web", "port": 8000, "sites": [{"name": "main", "backends": backends}], "routes": routes}],
+        "tcp": [{"name": "db", "port": 5432, "backends": backends}],
+        "udp": [{"name": "dns", "port": 5353, "backends": [{"addresses": ["10.0.0.1:53"]}]}],
+        "kv": {},
+        "files": {"mountPath": "/etc/app", "items": [{"path": "app.conf", "template": template}]},
+    })
+}
+
+/// Generates a value that the schema allows. Returns null if it finds none.
+fn generate(schema: &Value, rng: &mut Rng) -> Value {
+    if let Some(choices) = schema["enum"].as_array() {
+        return rng.choice(choices).cloned().unwrap_or_default();
+    }
+    match schema["type"].as_str() {
+        Some("object") => {
+            let required = schema["required"].as_array().cloned().unwrap_or_default();
+            let properties = schema["properties"].as_object().cloned().unwrap_or_default();
+            let fields = properties.iter().filter_map(|(name, schema)| {
+                let is_set = required.contains(&json!(name)) || rng.usize(..=properties.len()) < 2;
+                is_set.then(|| (name.clone(), generate(schema, rng)))
+            });
+            fields.filter(|(_, value)| !value.is_null()).collect::<Map<_, _>>().into()
+        }
+        Some("array") => (0..rng.usize(1..3)).map(|_| generate(&schema["items"], rng)).collect(),
+        Some("boolean") => rng.bool().into(),
+        Some("string") => {
+            let pattern = schema["pattern"].as_str().or_else(|| schema["not"]["not"]["pattern"].as_str());
+            let pattern = pattern.map(|pattern| Regex::new(pattern).unwrap());
+            let allowed =
+                STRINGS.split_whitespace().filter(|text| pattern.as_ref().is_none_or(|p| p.is_match(text)));
+            rng.choice(allowed.collect::<Vec<_>>()).into()
+        }
+        _ => {
+            let bound = |name: &str, default| schema[name].as_f64().map_or(default, |bound| bound as i64);
+            let number = rng.choice([0, 1, 80, 8000, 15470, 65535]).unwrap();
+            number.clamp(bound("minimum", 0), bound("maximum", i64::MAX)).into()
+        }
+    }
+}
+
+/// Lists the objects in `value` with their JSON pointers and the schemas of their fields.
+fn objects<'a>(
+    value: &Value,
+    schema: &'a Value,
+    pointer: String,
+    found: &mut Vec<(String, &'a Map<String, Value>)>,
+) {
+    for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+        objects(item, &schema["items"], format!("{pointer}/{index}"), found);
+    }
+    if let (Some(fields), Some(properties)) = (value.as_object(), schema["properties"].as_object()) {
+        for (name, field) in fields {
+            objects(field, &properties[name], format!("{pointer}/{name}"), found);
+        }
+        found.push((pointer, properties));
+    }
+}
+
+/// Sets or removes one field.
+fn mutate(spec: &Value, seed: u64) -> Value {
+    let mut rng = Rng::with_seed(seed);
+    let mut found = Vec::new();
+    objects(spec, &SPEC_SCHEMA, String::new(), &mut found);
+    let fields = found.iter().flat_map(|(pointer, fields)| fields.iter().map(move |field| (pointer, field)));
+    let (pointer, (name, schema)) = rng.choice(fields.collect::<Vec<_>>()).unwrap();
+    let mut spec = spec.clone();
+    let object = spec.pointer_mut(pointer).unwrap().as_object_mut().unwrap();
+    match generate(schema, &mut rng) {
+        value if value.is_null() || rng.u8(..10) == 0 => object.remove(name),
+        value => object.insert(name.clone(), value),
+    };
+    spec
+}
+
+fn policy_fact(spec: &Value) -> Option<PolicyFact> {
+    let metadata = json!({"name": "data", "namespace": "a", "generation": 1, "uid": "u"});
+    let policy = json!({"apiVersion": "sidecar.io/v1alpha1", "kind": "SidecarPolicy", "metadata": metadata, "spec": spec});
+    PolicyFact::parse(Guarded(Ok(serde_json::from_value(policy).ok()?)))
+}
+
+fn plan_spec(spec: &Value) -> Option<Plan> {
+    let index = Index::default();
+    testing::service(&index, "a", "web", &[("", 80)]);
+    Some(plan(&policy_fact(spec)?, &index, &context(), None))
+}
+
+/// Loads a configuration and builds its listeners, as a starting sidecar does. Ignores that mounted files are missing.
+fn sidecar_errors(text: &str) -> Vec<String> {
+    let admin = (Ipv4Addr::UNSPECIFIED, names::ADMIN_PORT).into();
+    let problems = match sidecar::config::load(text.as_bytes(), admin) {
+        Ok(loaded) => sidecar::runtime::check::files(text, &loaded.config).unwrap(),
+        Err(rejected) => rejected.problems,
+    };
+    let needs_mount = |error: &String| error.contains("/var/run/") || error.contains(".stateDirectory");
+    problems.iter().map(ToString::to_string).filter(|error| !needs_mount(error)).collect()
+}
+
+proptest! {
+    // PROPTEST_CASES and PROPTEST_RNG_SEED select a longer or another walk.
+    #![proptest_config(proptest::test_runner::contextualize_config(ProptestConfig {
+        cases: 8,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        max_shrink_iters: 0,
+        ..ProptestConfig::default()
+    }))]
+
+    #[test]
+    fn sidecars_load_every_accepted_policy(seeds in vec(any::<u64>(), 80)) {
+        let mut spec = base_spec();
+        let mut accepted = 0;
+        for seed in &seeds {
+            let changed = mutate(&spec, *seed);
+            let Some(plan) = plan_spec(&changed) else { continue };
+            let Some(Desired::ConfigMap(config_map)) = plan.apply.first() else { continue };
+            for (key, text) in config_map.data.iter().flatten() {
+                prop_assert_eq!(sidecar_errors(text), [""; 0], "{} of {}", key, changed);
+            }
+            accepted += 1;
+            spec = changed;
+        }
+        prop_assert!(accepted > seeds.len() / 4, "only {accepted} policies were accepted");
+    }
+}
+
+#[test]
+fn invalid_policy_is_not_accepted() {
+    let mut spec = base_spec();
+    spec["http"][0]["routes"][0]["matches"][0]["path"]["value"] = json!(r"\pL{1000}");
+    let plan = plan_spec(&spec).unwrap();
+    assert!(plan.apply.is_empty() && plan.remove.is_empty());
+    let without_pods = unused(&policy_fact(&spec).unwrap(), &context());
+    for accepted in [plan.updates.accepted, without_pods.updates.accepted] {
+        assert_eq!((accepted.status, accepted.reason), (ConditionStatus::False, "Invalid"));
+        let field = "listener web: routes[0].matches[0].path.value: ";
+        assert!(accepted.message.contains(field), "{}", accepted.message);
+    }
+}
