@@ -75,10 +75,27 @@ async fn extensions_and_trailers_without_bounds_never_end_at_the_backend() {
         let recorder = Recorder::expecting(usize::MAX).await;
         let sidecar = Sidecar::start(&[recorder.address]).await;
         assert_eq!(refused(&sidecar, format!("{CHUNKED}{body}{SMUGGLED}").as_bytes()).await, 400);
+        assert_eq!(sidecar.guard("ChunkMetadata"), 1.0);
         drop(sidecar);
         let received = recorder.all().await;
         assert!(received.len() < 65 * 1024 && !received.ends_with(b"\r\n\r\n"), "{}", received.len());
     }
+}
+
+#[tokio::test]
+async fn oversized_chunk_extension_in_response_is_counted() {
+    let backend = Backend::start(|mut connection| async move {
+        connection.request().await;
+        let extension = "x".repeat(300);
+        connection
+            .send(format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1;{extension}\r\n"))
+            .await;
+    })
+    .await;
+    let sidecar = Sidecar::start(&[backend.address]).await;
+    let mut client = sidecar.client().await;
+    client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    crate::support::until("the guard fires", || sidecar.guard("ChunkMetadata") == 1.0).await;
 }
 
 #[tokio::test]

@@ -27,6 +27,8 @@ pub(crate) enum BadRequest {
     LengthAndCoding,
     #[error("the chunks of the request's body are malformed")]
     Chunks,
+    #[error("a chunk extension or the trailers of the request's body are too large")]
+    ChunkMetadata,
     #[error("the request's body ended early")]
     CutShort,
     #[error("the request's target or Host cannot be written in HTTP/2, which the backend is asked in")]
@@ -54,7 +56,7 @@ pub(crate) enum BadRequest {
 impl BadRequest {
     /// Nothing shows where the body ends, and so where another request begins.
     pub(crate) fn hides_end(self) -> bool {
-        matches!(self, Self::Chunks | Self::CutShort | Self::Stalled)
+        matches!(self, Self::Chunks | Self::ChunkMetadata | Self::CutShort | Self::Stalled)
     }
 
     pub(crate) fn status(self) -> StatusCode {

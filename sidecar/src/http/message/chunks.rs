@@ -68,8 +68,12 @@ pub(crate) enum Flaw {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the chunks of the body are malformed")]
-pub(crate) struct BadChunks;
+pub(crate) enum BadChunks {
+    #[error("the chunks of the body are malformed")]
+    Malformed,
+    #[error("a chunk extension or the trailers of the body are too large")]
+    TooLarge,
+}
 
 impl Default for Chunks {
     fn default() -> Self {
@@ -197,7 +201,7 @@ impl Chunks {
             (State::Size, _) if byte.is_ascii_hexdigit() => {
                 self.counts(MAX_LINE)?;
                 if self.size >> 58 != 0 || self.read > 16 {
-                    return Err(BadChunks);
+                    return Err(BadChunks::Malformed);
                 }
                 self.size = self.size << 4 | u64::from(digit(byte));
                 Ok(State::Size)
@@ -236,7 +240,7 @@ impl Chunks {
                 Ok(State::Trailer)
             }
             (State::LastEnd, b'\n') => Ok(State::LastEnd),
-            _ => Err(BadChunks),
+            _ => Err(BadChunks::Malformed),
         }
     }
 
@@ -255,7 +259,7 @@ impl Chunks {
 
     fn counts(&mut self, most: u32) -> Result<(), BadChunks> {
         self.read += 1;
-        if self.read > most { Err(BadChunks) } else { Ok(()) }
+        if self.read > most { Err(BadChunks::TooLarge) } else { Ok(()) }
     }
 }
 
@@ -302,10 +306,10 @@ mod tests {
             "ffffffffffffffff\r\n",
         ] {
             let mut chunks = Chunks::default();
-            assert_eq!(chunks.scan(body.as_bytes()), Err(BadChunks), "{body:?}");
+            assert_eq!(chunks.scan(body.as_bytes()), Err(BadChunks::Malformed), "{body:?}");
         }
         let endless = format!("1;{}", "x".repeat(400));
-        assert_eq!(Chunks::default().scan(endless.as_bytes()), Err(BadChunks));
+        assert_eq!(Chunks::default().scan(endless.as_bytes()), Err(BadChunks::TooLarge));
     }
 
     proptest! {

@@ -15,7 +15,7 @@ crds::metrics! {
         "To see which errors are behind the `4xx` and `5xx` of a gRPC backend";
 
     pub(in crate::http) GUARDS: Counter = "sidecar_http_guards", &["listener", "cause"],
-        "Times that a protective limit fired: `MaxStreams`, `ControlFrames`, `Resets`, `HeaderSize`, `HeaderTimeout`, `InterimResponses`, `UnsentBytes`, `BufferedBytes`, `SlowReaders`, `PingTimeout`, `ProtocolError`, `RetryBudget`, `RetryBuffer`",
+        "Times that a protective limit fired: `MaxStreams`, `ControlFrames`, `Resets`, `HeaderSize`, `ChunkMetadata`, `HeaderTimeout`, `InterimResponses`, `UnsentBytes`, `BufferedBytes`, `SlowReaders`, `PingTimeout`, `ProtocolError`, `RetryBudget`, `RetryBuffer`",
         "When connections close or requests fail without a backend's error. A warning in the log names the peer, at most every 10 s for each cause";
 
     pub(in crate::http) OWN_RESPONSES: Counter = "sidecar_http_own_answers", &["listener", "code"],

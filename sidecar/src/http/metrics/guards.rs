@@ -18,6 +18,7 @@ pub(in crate::http) enum Guard {
     ControlFrames,
     Resets,
     HeaderSize,
+    ChunkMetadata,
     HeaderTimeout,
     InterimResponses,
     UnsentBytes,
@@ -40,11 +41,12 @@ pub(in crate::http) struct Guards {
 }
 
 impl Guard {
-    pub(in crate::http) const ALL: [Self; 13] = [
+    pub(in crate::http) const ALL: [Self; 14] = [
         Self::MaxStreams,
         Self::ControlFrames,
         Self::Resets,
         Self::HeaderSize,
+        Self::ChunkMetadata,
         Self::HeaderTimeout,
         Self::InterimResponses,
         Self::UnsentBytes,
@@ -71,6 +73,10 @@ impl Guard {
             }
             Self::Resets => ("Resets", "closed a connection that was flooded with stream resets"),
             Self::HeaderSize => ("HeaderSize", "rejected headers or trailers above 64 KiB or 1,024 fields"),
+            Self::ChunkMetadata => (
+                "ChunkMetadata",
+                "rejected a chunked body with a chunk header above 256 bytes or trailers above 64 KiB",
+            ),
             Self::HeaderTimeout => {
                 ("HeaderTimeout", "closed a connection that did not send its headers within 30 s")
             }

@@ -18,7 +18,8 @@ use super::{
 use crate::{
     balance::Outcome,
     http::{
-        message::{Edits, Framing, RequestHead, ResponseHead},
+        message::{BadChunks, Edits, Framing, RequestHead, ResponseHead},
+        metrics::Guard,
         reply::Cause,
         stream::{BufferedStream, NextOutput, PeerReset, Pump, PumpError, Upload, UploadError},
         upstream::{Call, Client, Exchange, Progress, Resume, Resumed, forward},
@@ -103,6 +104,9 @@ pub(super) async fn relay(
             return Next::Abort;
         }
         Err(error) => {
+            if matches!(error, PumpError::Chunks(BadChunks::TooLarge)) {
+                worker.upstream.guards().report(Guard::ChunkMetadata, &exchange);
+            }
             exchange.record_break(&error);
             // On the heap as what is rare, so that every other request is smaller.
             let resumed = resume(worker, client, upload, &mut download, exchange, call, response);

@@ -217,6 +217,9 @@ impl Client {
         refusal: &Refusal,
         unread: bool,
     ) -> Next {
+        if matches!(refusal, Refusal::BadRequest(BadRequest::ChunkMetadata)) {
+            worker.upstream.guards().report(Guard::ChunkMetadata, self.context.peer.describe());
+        }
         let down = refusal.blames_backends() && worker.settings().down_answer == DownAnswer::BackendDown;
         let mut response =
             refusal.response(down.then(|| request.path().split(|byte| *byte == b'?').next()).flatten());

@@ -6,7 +6,7 @@ use super::{
     buffered_stream::BufferedStream,
     pump::{BodyCopy, Pump, PumpError},
 };
-use crate::http::message::{BadRequest, Framing, RequestHead};
+use crate::http::message::{BadChunks, BadRequest, Framing, RequestHead};
 
 /// Why the client's body does not come to its end.
 #[derive(Debug)]
@@ -21,7 +21,8 @@ impl From<PumpError> for UploadError {
     fn from(error: PumpError) -> Self {
         match error {
             PumpError::TooLarge(most) => Self::TooLarge(most),
-            PumpError::Chunks(_) => Self::Body(BadRequest::Chunks),
+            PumpError::Chunks(BadChunks::Malformed) => Self::Body(BadRequest::Chunks),
+            PumpError::Chunks(BadChunks::TooLarge) => Self::Body(BadRequest::ChunkMetadata),
             _ => Self::Body(BadRequest::CutShort),
         }
     }
