@@ -30,6 +30,9 @@ pub struct SidecarStatus {
     /// Whether the configuration needs an identity and there is none: a part of it does not work. One of the remarks says why.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_identity: bool,
+    /// The sidecar has not finished its start, and reports no remarks until it has.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub starting: bool,
 }
 
 /// A configuration that a sidecar does not use, and why.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::live;
 use crate::{
     index::{Heard, Index, Key, SidecarReports, State},
-    sidecars::{self, DesiredConfig, Remark, Running},
+    sidecars::{self, DesiredConfig, Running, SidecarReport},
 };
 
 /// Sidecars of one policy that are asked at once.
@@ -70,7 +70,7 @@ impl StatusPoller {
         };
         let asked = pods.iter().map(|(_, uid)| uid).filter(|uid| !is_known(uid));
         let asked = asked.filter_map(|uid| Some((uid.clone(), *addresses.get(uid)?)));
-        let mut reports = self.reports(asked.collect(), &desired).await;
+        let mut reports = self.reports(asked.collect()).await;
 
         let now = Instant::now();
         let by_pod: HashMap<String, Heard> = pods
@@ -81,12 +81,12 @@ impl StatusPoller {
                 if let Some(before) = before.filter(|_| is_known(&uid)) {
                     return (uid, Heard { pod, address, ..before.clone() });
                 }
-                let (running, remark) = reports.remove(&uid).unzip();
-                let has_responded = running.is_some();
-                let (state, since) = state(running, before, now);
+                let report = reports.remove(&uid);
+                let has_responded = report.is_some();
+                let (state, since) = state(report.as_ref(), &desired, before, now);
                 // Asked for again the next time: a pod has another one once its node was started again, and another pod may have its old one.
                 let address = address.filter(|_| has_responded && state != State::Behind);
-                (uid, Heard { pod, state, remark: remark.flatten(), address, since })
+                (uid, Heard { pod, state, remark: report.and_then(|report| report.remark()), address, since })
             })
             .collect();
         let is_pending = by_pod.values().any(|heard| heard.state == State::Pending);
@@ -98,11 +98,7 @@ impl StatusPoller {
     }
 
     /// The reports of the sidecars that responded, by their pods' uids: what they run, and what does not work.
-    async fn reports(
-        &self,
-        asked: Vec<(String, IpAddr)>,
-        desired: &DesiredConfig,
-    ) -> HashMap<String, (Running, Option<Remark>)> {
+    async fn reports(&self, asked: Vec<(String, IpAddr)>) -> HashMap<String, SidecarReport> {
         let deadline = Instant::now() + ALL;
         let port = self.port;
         let mut asking = stream::iter(asked)
@@ -115,7 +111,7 @@ impl StatusPoller {
         let (mut reports, mut silent) = (HashMap::new(), 0);
         while let Ok(Some((uid, report))) = timeout_at(deadline, asking.next()).await {
             match report {
-                Some(report) => _ = reports.insert(uid, (report.running(desired), report.remark())),
+                Some(report) => _ = reports.insert(uid, report),
                 None => silent += 1,
             }
             if reports.is_empty() && silent >= SILENT {
@@ -127,10 +123,19 @@ impl StatusPoller {
 }
 
 /// What is known now, and since when.
-fn state(report: Option<Running>, before: Option<&Heard>, now: Instant) -> (State, Instant) {
+fn state(
+    report: Option<&SidecarReport>,
+    desired: &DesiredConfig,
+    before: Option<&Heard>,
+    now: Instant,
+) -> (State, Instant) {
     let since = before.filter(|before| before.state != State::Current).map_or(now, |before| before.since);
     let is_late = now.duration_since(since) >= ARRIVAL;
-    match report {
+    match report.map(|report| report.running(desired)) {
+        // Its remarks come after its start, and a current sidecar is not polled again for minutes.
+        Some(Running::Current) if !is_late && report.is_some_and(SidecarReport::is_starting) => {
+            (State::Pending, since)
+        }
         Some(Running::Current) => (State::Current, now),
         Some(Running::Refused(reason)) => (State::Refused(reason), since),
         Some(Running::Former) if is_late => (State::Behind, since),

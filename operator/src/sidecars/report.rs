@@ -109,6 +109,11 @@ impl SidecarReport {
         }
     }
 
+    /// Returns `true` while the sidecar has not finished its start.
+    pub fn is_starting(&self) -> bool {
+        matches!(self, Self::Status(status) if status.starting)
+    }
+
     /// The sidecar's release, if it reports it.
     pub fn version(&self) -> Option<String> {
         match self {

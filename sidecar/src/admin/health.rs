@@ -119,7 +119,12 @@ impl Health {
 
     /// Which configuration is in use, which were refused, and all problems.
     pub fn configuration(&self) -> SidecarStatus {
-        SidecarStatus { remarks: reported(&self.remarks.borrow()), ..self.configuration.borrow().clone() }
+        let starting = matches!(*self.status.borrow(), Status::Starting(_));
+        SidecarStatus {
+            remarks: reported(&self.remarks.borrow()),
+            starting,
+            ..self.configuration.borrow().clone()
+        }
     }
 
     pub fn configured(

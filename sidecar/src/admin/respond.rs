@@ -240,6 +240,7 @@ mod tests {
         let expected = serde_json::json!({
             "version": env!("CARGO_PKG_VERSION"), "generation": 7, "hash": "0a",
             "refused": [{"hash": "0b", "problems": ["port 80 is taken"]}], "remarks": ["the store is down"],
+            "starting": true,
         });
         assert_eq!(status, expected);
     }

@@ -107,6 +107,16 @@ async fn sidecars_of_every_release_are_asked_and_one_without_a_response_becomes_
 }
 
 #[tokio::test]
+async fn polls_starting_sidecar_again() {
+    let (index, policy) = index(&[1]);
+    let hash = apply(&index, &["new"]).hashes.pop_first().unwrap();
+    let starting = json!({"hash": hash, "starting": true});
+    let port = serve(Router::new().route("/status", get(async move || starting.to_string()))).await;
+    let next = StatusPoller { client: client(), port }.poll(&policy, &index).await.unwrap();
+    assert_eq!((next, states(&index, &policy)), (Some(SOONEST), vec![("1".to_owned(), State::Pending)]));
+}
+
+#[tokio::test]
 async fn a_sidecar_that_runs_the_configuration_is_not_asked_until_it_changes() {
     let (index, policy) = index(&[1]);
     let desired = apply(&index, &["new"]);
@@ -152,14 +162,16 @@ async fn a_configuration_has_its_time_to_arrive_and_no_more() {
         since: Instant::now(),
     };
     let (pending, current) = (heard(State::Pending), heard(State::Current));
+    let desired = DesiredConfig::new(2, []);
+    let behind = SidecarReport::Metrics { generation: 1, last_reload_success: true };
     for (after, former, silent) in
         [(ARRIVAL - SOONEST, State::Pending, State::Pending), (ARRIVAL, State::Behind, State::Silent)]
     {
         let now = pending.since + after;
-        assert_eq!(state(Some(Running::Former), Some(&pending), now).0, former);
-        assert_eq!(state(None, Some(&pending), now).0, silent);
+        assert_eq!(state(Some(&behind), &desired, Some(&pending), now).0, former);
+        assert_eq!(state(None, &desired, Some(&pending), now).0, silent);
         assert_eq!(
-            state(None, Some(&current), now),
+            state(None, &desired, Some(&current), now),
             (State::Pending, now),
             "one lost response changes nothing yet"
         );
