@@ -139,6 +139,7 @@ fn discovered(bytes: &[u8]) {
         family: AddressFamily::IPv4,
         transport: Transport::default(),
         node_local: port_name.is_empty(),
+        ..ServiceBackend::default()
     };
     let locality = Locality { node: Some("node".to_owned()), zone: Some("zone".to_owned()) };
     for service in [service(""), service("http")] {

@@ -1,10 +1,12 @@
 //! Sources of backends, with everything resolved that only the operator can resolve.
 
+use std::net::SocketAddr;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{BackendSettings, DnsBackend, default_weight, is_default};
-use crate::units::AddressPattern;
+use crate::units::{AddressPattern, Duration};
 
 /// One source of backends, and the weight of each of them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -75,7 +77,7 @@ impl From<WeightedSource> for SourceFields {
 }
 
 /// A Service by the port name that its EndpointSlices use, which is not the number that its clients use.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceBackend {
     #[schemars(length(min = 1, max = 63))]
@@ -95,6 +97,26 @@ pub struct ServiceBackend {
     /// Only endpoints on the sidecar's own node take traffic: the Service has `internalTrafficPolicy: Local`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub node_local: bool,
+    /// Timeout of the Service's `sessionAffinity: ClientIP`. All clients of the listener count as one, the pod. Ignored
+    /// next to other sources.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_affinity_timeout: Option<Duration>,
+    /// The Service's cluster IP and port: the fallback while its EndpointSlices cannot be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_address: Option<SocketAddr>,
+    /// The DNS records of a headless Service: the fallback while its EndpointSlices cannot be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub headless_dns: Option<DnsBackend>,
+}
+
+impl WeightedSource {
+    /// Returns the Service, if the source is one.
+    pub fn service_mut(&mut self) -> Option<&mut ServiceBackend> {
+        match &mut self.source {
+            BackendSource::Service(service) => Some(service),
+            _ => None,
+        }
+    }
 }
 
 /// What carries the bytes, by the names that Kubernetes gives to protocols of ports.

@@ -15,6 +15,11 @@ pub struct CapturedName {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub captured: Option<String>,
+
+    /// Written by the operator: further ports of the name that this listener serves. Clients of a headless Service call
+    /// its target ports.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub target_ports: Vec<u16>,
 }
 
 impl Names for CapturedName {

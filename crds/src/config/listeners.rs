@@ -26,6 +26,18 @@ impl SidecarConfig {
         }
     }
 
+    /// Returns the Services that listeners use as backends.
+    pub fn listener_services_mut(&mut self) -> impl Iterator<Item = &mut ServiceBackend> {
+        let sites = self.http.iter_mut().flat_map(|listener| &mut listener.sites);
+        let http = sites.flat_map(|site| &mut site.backends);
+        let tcp = self.tcp.iter_mut().flat_map(|listener| {
+            let routed = listener.routes.iter_mut().flat_map(|route| &mut route.backends);
+            listener.backends.iter_mut().chain(routed)
+        });
+        let udp = self.udp.iter_mut().flat_map(|listener| &mut listener.backends);
+        http.chain(tcp).chain(udp).filter_map(WeightedSource::service_mut)
+    }
+
     /// Every Service whose endpoints are used, that of the key-value store's peers among them.
     pub fn services(&self) -> impl Iterator<Item = &ServiceBackend> {
         let peers = self.kv.iter().flat_map(|store| &store.peers).map(|peers| peers.backends.as_slice());

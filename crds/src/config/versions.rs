@@ -2,7 +2,7 @@
 
 use super::{
     Authentication, BackendSource, HttpListener, HttpRoute, NEWEST_VERSION, RateLimitScope, SidecarConfig,
-    Site, TcpListener, UnresolvedBackend, VERSION,
+    Site, TcpListener, UnresolvedBackend, VERSION, WeightedSource,
 };
 
 /// The first version with identities, the first with routes of HTTP listeners and with captured names, and the first that knows clients
@@ -15,6 +15,10 @@ const PROXIES: u32 = 4;
 const ROUTE_RETRIES: u32 = 5;
 
 const _: () = assert!(ROUTE_RETRIES == NEWEST_VERSION);
+
+/// The first version with a Service's fallback and session affinity in the routes of TCP listeners. Outside of routes,
+/// older sidecars log these fields and ignore them.
+const ROUTED_SERVICE_FIELDS: u32 = 5;
 
 impl SidecarConfig {
     /// The version that a sidecar must know to do all of this.
@@ -69,6 +73,16 @@ impl SidecarConfig {
             let routes = config.http.iter_mut().flat_map(|listener| &mut listener.routes);
             routes.for_each(|route| route.retry = None);
         }
+        if version < ROUTED_SERVICE_FIELDS {
+            let routes = config.tcp.iter_mut().flat_map(|listener| &mut listener.routes);
+            for service in
+                routes.flat_map(|route| &mut route.backends).filter_map(WeightedSource::service_mut)
+            {
+                service.session_affinity_timeout = None;
+                service.cluster_address = None;
+                service.headless_dns = None;
+            }
+        }
         for listener in config.http.iter_mut().filter(|listener| listener.version() > version) {
             let missing = match (listener.has_logins(), listener.version()) {
                 (true, _) => "its authentication",
@@ -113,6 +127,15 @@ impl HttpListener {
 
 impl TcpListener {
     fn version(&self) -> u32 {
+        let has_new_fields = |backend: &WeightedSource| {
+            matches!(&backend.source, BackendSource::Service(service)
+                if service.session_affinity_timeout.is_some()
+                    || service.cluster_address.is_some()
+                    || service.headless_dns.is_some())
+        };
+        if self.routes.iter().flat_map(|route| &route.backends).any(has_new_fields) {
+            return ROUTED_SERVICE_FIELDS;
+        }
         if self.needs_identity() { IDENTITIES } else { VERSION }
     }
 }
@@ -185,6 +208,28 @@ mod tests {
         let older = config.for_version(2);
         let names: Vec<&str> = older.listeners().map(|listener| listener.name).collect();
         assert_eq!((names, older.version()), (vec!["plain", "bytes"], 1));
+    }
+
+    #[test]
+    fn older_sidecars_get_tcp_routes_without_fallback() {
+        let config = |routed: &serde_json::Value, other: &serde_json::Value| -> SidecarConfig {
+            let route = json!({"name": "r", "serverNames": ["a.test"], "backends": [{"service": routed}]});
+            let listener =
+                json!({"name": "a", "port": 1, "backends": [{"service": other}], "routes": [route]});
+            serde_json::from_value(json!({"tcp": [listener]})).unwrap()
+        };
+        let old = json!({"namespace": "shop", "name": "db"});
+        for (field, value) in [
+            ("clusterAddress", json!("10.96.0.9:80")),
+            ("headlessDns", json!({"host": "db.shop.svc.cluster.local.", "port": 80})),
+            ("sessionAffinityTimeout", json!("3h")),
+        ] {
+            let mut new = old.clone();
+            new[field] = value;
+            assert_eq!((config(&new, &new).version(), config(&old, &new).version()), (5, 1), "{field}");
+            assert_eq!(config(&new, &new).for_version(5), config(&new, &new), "{field}");
+            assert_eq!(config(&new, &new).for_version(4), config(&old, &new), "{field}");
+        }
     }
 
     #[test]

@@ -123,6 +123,26 @@ async fn an_application_on_the_port_of_a_name_starts_and_calls_it_directly() -> 
     .await
 }
 
+#[tokio::test]
+async fn headless_service_serves_named_target_port() -> Result<()> {
+    with_namespace("headless", async |ns| {
+        let mut manifests = backends("web", 2, &[]);
+        manifests[1]["spec"]["clusterIP"] = json!("None");
+        ns.apply(&manifests).await?;
+        ns.apply_policy(&capturing("web")).await?;
+        ns.rolled_out("web").await?;
+        ns.apply(&[client("client", &format!("http://web:{BACKEND_PORT}/"))]).await?;
+        let captured = ns.ready("client").await?.annotations().get(annotations::CAPTURED).cloned();
+        let captured = captured.context("the pod captures no name")?;
+        ensure!(captured.starts_with(&format!("127.80.0.1:{BACKEND_PORT}=")), "{captured}");
+        let load = Load::of(ns, "client").await?;
+        let shares = load.more(100).await?;
+        ensure!(shares.len() == 2, "two backends respond: {shares:?}");
+        load.unharmed().await.map(drop)
+    })
+    .await
+}
+
 /// A Service at the port that its clients listen on themselves.
 fn on_port_of_clients() -> Vec<Value> {
     let mut web = backends("web", 3, CRASHING);

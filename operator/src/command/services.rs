@@ -6,7 +6,10 @@ use std::{
 };
 
 use crds::policy::{CapturedName, SidecarPolicy};
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::{
+    core::v1::{Namespace, Service},
+    discovery::v1::EndpointSlice,
+};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use serde_json::Value;
 
@@ -15,7 +18,7 @@ use super::{
     finding::Finding,
 };
 use crate::{
-    index::{Index, Key, NamespaceFact, ServiceFact},
+    index::{HEADLESS_LABEL, Index, Key, NamespaceFact, ServiceFact, SlicePorts},
     inject::{captured::allows_net_admin, services::Services},
 };
 
@@ -84,6 +87,7 @@ impl ServiceLookup {
             findings.extend(cluster.take(owner, one.map(|one| one.into_iter().collect())));
         }
         for owner in owners {
+            findings.extend(cluster.add_slices(client, owner).await);
             match Api::<Namespace>::all(client.clone()).get_metadata_opt(owner).await {
                 Ok(found) => {
                     cluster.index.namespaces.set(Key::new("", owner), found.and_then(NamespaceFact::parse));
@@ -111,6 +115,23 @@ impl ClusterServices {
         }
     }
 
+    /// Reads the EndpointSlices of a namespace, if one of its Services needs them.
+    async fn add_slices(&self, client: &Client, namespace: &str) -> Option<Finding> {
+        if !self.index.services.in_namespace(namespace).iter().any(|service| service.needs_endpoint_ports()) {
+            return None;
+        }
+        let api = Api::<EndpointSlice>::namespaced(client.clone(), namespace);
+        match api.list(&ListParams::default().labels(HEADLESS_LABEL)).await {
+            Ok(slices) => {
+                for slice in slices {
+                    self.index.slices.set(Key::of(&slice), SlicePorts::parse(slice));
+                }
+                None
+            }
+            Err(error) => Some(Finding::unknown(&format!("EndpointSlices of namespace {namespace}"), &error)),
+        }
+    }
+
     /// A finding for the first refusal of a namespace.
     fn hide(&mut self, namespace: &str, error: &kube::Error) -> Option<Finding> {
         let is_new = self.hidden.insert(namespace.to_owned());
@@ -129,6 +150,10 @@ impl Services for ServiceLookup {
             None => Some("is not in these files"),
             Some(cluster) => cluster.hidden.contains(owner).then_some("is not shown to you"),
         }
+    }
+
+    fn endpoint_ports(&self, owner: &str, name: &str) -> Vec<(String, u16)> {
+        self.cluster.as_ref().map(|cluster| cluster.index.endpoint_ports(owner, name)).unwrap_or_default()
     }
 
     fn of_namespace(&self, namespace: &str) -> Vec<(String, Arc<ServiceFact>)> {

@@ -30,6 +30,7 @@ use crate::{
         former::{Retained, keep},
         gone::{self, Former},
         resolve,
+        service::remove_stale_cluster_ips,
         validate::{config_errors, policy_errors},
     },
     sidecars::DesiredConfig,
@@ -115,6 +116,7 @@ fn plan_readable(
     resolution.slices_of.extend(retained.slices_of);
     let parts = fact.parts.as_ref();
     let origins = parts.map(|parts| gone::keep(&mut resolution.config, policy, parts, former));
+    remove_stale_cluster_ips(&mut resolution.config, index);
     if !fact.is_whole() {
         let owners = resolution.config.services().map(|service| service.namespace.clone());
         resolution.slices_of.extend(owners.filter(|owner| permitted(owner)));

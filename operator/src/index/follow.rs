@@ -60,13 +60,13 @@ pub(super) enum Withheld {
 /// Passes the events of a watch to `take` until the API server does not have the kind, or does not show it.
 pub(super) async fn follow_while_there<K>(
     client: &Client,
+    config: watcher::Config,
     index: &Arc<Index>,
     take: impl Fn(&Index, Event<K>) + Send + 'static,
 ) -> Withheld
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    let config = watcher::Config::default();
     follow_with(client, config, index, take, |_| pending().boxed(), true).await
 }
 

@@ -5,7 +5,11 @@
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
-use kube::{Client, Resource, core::DeserializeGuard, runtime::watcher::Event};
+use kube::{
+    Client, Resource,
+    core::DeserializeGuard,
+    runtime::watcher::{self, Event},
+};
 use serde::de::DeserializeOwned;
 use tracing::{debug, warn};
 
@@ -25,7 +29,7 @@ pub(super) fn follow_routes<const GRPC: bool>(client: &Client, index: &Arc<Index
         let changes = index.routes(kind).take(event, RouteFact::parse);
         index.routes_changed(&changes);
     };
-    follow_kind(client, index, take, move |index| index.routes(kind).is_synced())
+    follow_kind(client, watcher::Config::default(), index, take, move |index| index.routes(kind).is_synced())
 }
 
 /// Follows ReferenceGrants in the same way.
@@ -34,11 +38,13 @@ pub(super) fn follow_grants(client: &Client, index: &Arc<Index>) -> BoxFuture<'s
         let changes = index.grants.take(event, GrantFact::parse);
         index.grants_changed(&changes);
     };
-    follow_kind(client, index, take, |index| index.grants.is_synced())
+    follow_kind(client, watcher::Config::default(), index, take, |index| index.grants.is_synced())
 }
 
-fn follow_kind<K>(
+/// Follows a kind that the API server may lack or withhold, in which case it counts as empty.
+pub(super) fn follow_kind<K>(
     client: &Client,
+    config: watcher::Config,
     index: &Arc<Index>,
     take: impl Fn(&Index, Event<DeserializeGuard<K>>) + Copy + Send + Sync + 'static,
     is_synced: impl Fn(&Index) -> bool + Send + 'static,
@@ -50,7 +56,7 @@ where
     async move {
         let mut was_unknown = false;
         loop {
-            let withheld = follow_while_there(&client, &index, take).await;
+            let withheld = follow_while_there(&client, config.clone(), &index, take).await;
             let resource = K::plural(&());
             match withheld {
                 Withheld::Unknown => debug!(%resource, "the API server has no such kind"),

@@ -19,6 +19,7 @@ mod reports;
 mod routes;
 mod routing;
 mod services;
+mod slices;
 mod source;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -41,6 +42,8 @@ pub use reports::{Heard, SidecarReports, State};
 pub use routes::{
     BackendRef, CONTROLLER_NAME, ParentRef, ParentStatus, RouteFact, RouteId, RouteKind, RouteObject, Rule,
 };
+pub(crate) use slices::HEADLESS_LABEL;
+pub use slices::SlicePorts;
 pub use source::Policies;
 pub use texts::Texts;
 pub use watched::Index;

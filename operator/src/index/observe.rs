@@ -11,11 +11,12 @@ use crds::{
 use futures::{FutureExt, future::BoxFuture};
 use k8s_openapi::api::{
     core::v1::{ConfigMap, LimitRange, Namespace, Node, Pod, ResourceQuota, Service},
+    discovery::v1::EndpointSlice,
     rbac::v1::{Role, RoleBinding},
 };
 use kube::{
     Client, ResourceExt,
-    core::PartialObjectMeta,
+    core::{DeserializeGuard, PartialObjectMeta},
     runtime::watcher::{self, Event},
 };
 
@@ -23,10 +24,11 @@ use super::{
     cache::Key,
     facts::{CpuQuotaFact, LimitRangeFact, NamespaceFact, NodeFact, OwnedFact, ServiceFact},
     follow::{follow, follow_until},
-    follow_gateway::{follow_grants, follow_routes},
+    follow_gateway::{follow_grants, follow_kind, follow_routes},
     guarded::Guarded,
     owned::Kind,
     policy_facts::{ClusterPolicyFact, PolicyFact},
+    slices::{HEADLESS_LABEL, SlicePorts},
     watched::Index,
 };
 
@@ -94,6 +96,13 @@ pub fn watches(client: &Client, index: &Arc<Index>) -> Vec<BoxFuture<'static, ()
     watches.push(follow(client, ours(), index, |index, event: Event<RoleBinding>| {
         let changes = index.owned(Kind::RoleBinding).take(event, OwnedFact::role_binding);
         index.owned_changed(&changes);
+    }));
+    let take_slice = |index: &Index, event: Event<DeserializeGuard<EndpointSlice>>| {
+        let changes = index.slices.take(event, |slice| SlicePorts::parse(slice.0.ok()?));
+        index.slices_changed(&changes);
+    };
+    watches.push(follow_kind(client, all().labels(HEADLESS_LABEL), index, take_slice, |index| {
+        index.slices.is_synced()
     }));
     watches.push(follow_routes::<false>(client, index));
     watches.push(follow_routes::<true>(client, index));

@@ -23,6 +23,11 @@ impl Services for Index {
         self.consents(owner, user)
     }
 
+    fn endpoint_ports(&self, owner: &str, name: &str) -> Vec<(String, u16)> {
+        let slices = self.slices.in_namespace(owner);
+        slices.iter().filter(|slice| slice.service == name).flat_map(|slice| slice.ports.clone()).collect()
+    }
+
     fn of_namespace(&self, namespace: &str) -> Vec<(String, Arc<ServiceFact>)> {
         self.services.named_in_namespace(namespace)
     }

@@ -9,6 +9,7 @@ use crds::{
 };
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Namespace, Node, Pod, Service},
+    discovery::v1::EndpointSlice,
     rbac::v1::{Role, RoleBinding},
 };
 use kube::{
@@ -24,6 +25,7 @@ use super::{
     owned::Kind,
     policy_facts::{ClusterPolicyFact, PolicyFact},
     routes::{GrantFact, GrantObject, RouteFact, RouteKind, RouteObject},
+    slices::SlicePorts,
     watched::Index,
 };
 
@@ -59,6 +61,21 @@ pub(crate) fn service(index: &Index, namespace: &str, name: &str, ports: &[(&str
         .collect();
     let fact = ServiceFact { ports, ..ServiceFact::default() };
     index.services.set(Key::new(namespace, name), Some(fact));
+}
+
+/// Adds a Service with this spec.
+pub(crate) fn service_with_spec(index: &Index, namespace: &str, name: &str, spec: &Value) {
+    let service = serde_json::from_value(json!({"spec": spec})).unwrap();
+    index.services.set(Key::new(namespace, name), ServiceFact::parse(service));
+}
+
+/// Adds the EndpointSlice `name` of a Service, with these ports.
+pub(crate) fn slice(index: &Index, service: &Key, name: &str, ports: &Value) {
+    let labels = json!({"kubernetes.io/service-name": service.name});
+    let metadata = json!({"namespace": service.namespace, "name": name, "labels": labels});
+    let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": [], "ports": ports});
+    let event = Event::Apply(serde_json::from_value(slice).unwrap());
+    index.slices_changed(&index.slices.take(event, SlicePorts::parse));
 }
 
 /// Adds an HTTPRoute with this specification.
@@ -119,6 +136,7 @@ pub(crate) fn empty() -> Index {
     index.policies.take::<Guarded<SidecarPolicy>>(Event::InitDone, PolicyFact::parse);
     index.cluster_policies.take::<Guarded<ClusterSidecarPolicy>>(Event::InitDone, ClusterPolicyFact::parse);
     index.services.take::<Service>(Event::InitDone, ServiceFact::parse);
+    index.slices.take::<EndpointSlice>(Event::InitDone, SlicePorts::parse);
     index.namespaces.take::<PartialObjectMeta<Namespace>>(Event::InitDone, NamespaceFact::parse);
     index.pods.take::<PartialObjectMeta<Pod>>(Event::InitDone, |pod| PodFact::parse(pod, false));
     index.nodes.take::<Node>(Event::InitDone, NodeFact::parse);

@@ -17,6 +17,7 @@ use super::{
     policy_facts::{ClusterPolicyFact, PolicyFact},
     reports::SidecarReports,
     routes::{GrantFact, RouteFact},
+    slices::SlicePorts,
     texts::KnownTexts,
     work::Work,
 };
@@ -32,6 +33,8 @@ pub struct Index {
     /// Only by name. A cluster may not have this kind.
     pub cluster_policies: Cache<ClusterPolicyFact>,
     pub services: Cache<ServiceFact>,
+    /// Only for headless Services.
+    pub slices: Cache<SlicePorts>,
     pub namespaces: Cache<NamespaceFact>,
     pub pods: Cache<PodFact>,
     /// Of the pods.
@@ -71,6 +74,7 @@ impl Default for Index {
             policies: Cache::default(),
             cluster_policies: Cache::default(),
             services: Cache::default(),
+            slices: Cache::default(),
             namespaces: Cache::default(),
             pods: Cache::default(),
             texts: KnownTexts::default(),
@@ -119,6 +123,7 @@ impl Index {
         // Without them, pods would lack the platform's defaults, such as rate limits.
         self.cluster_policies.synced().await;
         self.services.synced().await;
+        self.slices.synced().await;
         self.namespaces.synced().await;
         self.pods.synced().await;
         self.nodes.synced().await;
@@ -140,6 +145,7 @@ impl Index {
         self.policies.is_synced()
             && self.cluster_policies.is_synced()
             && self.services.is_synced()
+            && self.slices.is_synced()
             && self.namespaces.is_synced()
             && self.pods.is_synced()
             && self.nodes.is_synced()

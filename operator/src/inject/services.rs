@@ -1,12 +1,20 @@
 //! Services, as far as pods and configurations depend on them.
 
-use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::IpAddr,
+    sync::Arc,
+};
 
-use crds::config::Transport;
+use crds::{config::Transport, units::Duration};
 use k8s_openapi::{api::core::v1, apimachinery::pkg::util::intstr::IntOrString};
 
 /// Values of `appProtocol` that mean HTTP/2. Kubernetes defines the first one; the others are in common use.
 const HTTP2_APP_PROTOCOLS: [&str; 4] = ["kubernetes.io/h2c", "h2c", "http2", "grpc"];
+
+/// Kubernetes' default for `sessionAffinityConfig.clientIP.timeoutSeconds`.
+const DEFAULT_AFFINITY_TIMEOUT: Duration = Duration::from_secs(10_800);
 
 /// A Service, as far as its ports and its kind go.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,6 +29,8 @@ pub struct ServiceFact {
     pub cluster_ips: Vec<IpAddr>,
     /// Each node only serves it by its own endpoints.
     pub node_local: bool,
+    /// The timeout of `sessionAffinity: ClientIP`. None for a Service that kube-proxy does not handle.
+    pub affinity_timeout: Option<Duration>,
     /// It has no address, and its name leads to its pods.
     pub headless: bool,
     /// Labels of the pods behind it; empty where something else gives it endpoints.
@@ -47,16 +57,26 @@ impl ServiceFact {
         let external = spec.type_.as_deref() == Some("ExternalName");
         let families = spec.ip_families.unwrap_or_default();
         let addresses = spec.cluster_ips.unwrap_or_default();
+        let headless = spec.cluster_ip.as_deref() == Some("None");
+        let has_affinity = spec.session_affinity.as_deref() == Some("ClientIP") && !headless && !external;
+        let seconds = spec.session_affinity_config.and_then(|config| config.client_ip?.timeout_seconds);
+        let timeout = seconds.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
         Some(Self {
+            affinity_timeout: has_affinity.then(|| timeout.unwrap_or(DEFAULT_AFFINITY_TIMEOUT)),
             external_name: external.then(|| spec.external_name.unwrap_or_default()),
             ipv6: families.first().is_some_and(|family| family == "IPv6"),
             has_ipv6: families.iter().any(|family| family == "IPv6"),
             cluster_ips: addresses.iter().filter_map(|address| address.parse().ok()).collect(),
             node_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
-            headless: spec.cluster_ip.as_deref() == Some("None"),
+            headless,
             selector: spec.selector.unwrap_or_default(),
             ports: spec.ports.unwrap_or_default().into_iter().filter_map(PortFact::parse).collect(),
         })
+    }
+
+    /// Returns `true` for a headless Service whose target ports are only known from its EndpointSlices.
+    pub fn needs_endpoint_ports(&self) -> bool {
+        self.headless && self.ports.iter().any(|port| port.target.is_none())
     }
 
     /// Whether a pod with these labels is behind it.
@@ -81,6 +101,43 @@ impl PortFact {
     }
 }
 
+/// The target ports of a headless Service. Nothing translates its ports, so clients call these.
+pub struct TargetPorts<'a> {
+    service: &'a ServiceFact,
+    endpoint_ports: Vec<(String, u16)>,
+}
+
+impl<'a> TargetPorts<'a> {
+    pub fn new(services: &dyn Services, owner: &str, name: &str, service: &'a ServiceFact) -> Self {
+        let endpoint_ports =
+            if service.needs_endpoint_ports() { services.endpoint_ports(owner, name) } else { Vec::new() };
+        Self { service, endpoint_ports }
+    }
+
+    /// Returns `true` if a target port is named and no pod has resolved any port yet.
+    pub fn is_unresolved(&self) -> bool {
+        self.service.needs_endpoint_ports() && self.endpoint_ports.is_empty()
+    }
+
+    /// Returns the sorted targets of a port: several if pods resolve its name differently, and none unless the Service
+    /// is headless.
+    pub fn for_port(&self, port: &PortFact) -> Vec<u16> {
+        if !self.service.headless {
+            return Vec::new();
+        }
+        let resolved =
+            self.endpoint_ports.iter().filter(|(name, _)| port.target.is_none() && *name == port.name);
+        let targets: BTreeSet<u16> = resolved.map(|(_, number)| *number).chain(port.target).collect();
+        targets.into_iter().collect()
+    }
+
+    /// Returns `true` if the number of `port` is a target of the Service, whether of this port or of another.
+    pub fn contains(&self, port: &PortFact) -> bool {
+        let mut ports = self.service.ports.iter().filter(|other| other.transport == port.transport);
+        ports.any(|other| self.for_port(other).contains(&port.number))
+    }
+}
+
 /// Where Services are known.
 pub trait Services: Sync {
     /// One that policies of the namespace `user` may use. None where there is none, or `owner` does not export it.
@@ -94,6 +151,11 @@ pub trait Services: Sync {
     /// Whether policies of the namespace `user` may use Services of `owner`.
     fn may_use(&self, user: &str, owner: &str) -> bool {
         user == owner
+    }
+
+    /// Returns the names and numbers of the ports in the EndpointSlices of a headless Service.
+    fn endpoint_ports(&self, _owner: &str, _name: &str) -> Vec<(String, u16)> {
+        Vec::new()
     }
 
     /// All of a namespace, with their names.

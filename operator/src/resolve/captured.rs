@@ -8,7 +8,10 @@ use crds::{
 use super::{Problem, Resolver, port, service_not_found};
 use crate::{
     index::Key,
-    inject::captured::names::{full_name, is_of_service},
+    inject::{
+        captured::names::{full_name, is_of_service},
+        services::TargetPorts,
+    },
 };
 
 /// A name at a port, which one listener may have.
@@ -29,8 +32,14 @@ impl Resolver<'_> {
         own_port: u16,
         transport: Transport,
     ) -> Option<(config::CapturedName, u16)> {
+        let mut target_ports = Vec::new();
         let found = match names.first(own_port)? {
-            CapturedName::Service(service) => self.service_port(service, transport),
+            CapturedName::Service(service) => {
+                self.service_port(service, transport).map(|(name, port, targets)| {
+                    target_ports = targets;
+                    (name, port)
+                })
+            }
             CapturedName::Hostname(name, _)
                 if is_of_service(name, self.spec, self.namespace, self.domain) =>
             {
@@ -59,7 +68,7 @@ impl Resolver<'_> {
         match result {
             Ok(taken) => {
                 self.taken.push(taken.clone());
-                Some((config::CapturedName { captured: Some(taken.name) }, taken.port))
+                Some((config::CapturedName { captured: Some(taken.name), target_ports }, taken.port))
             }
             Err(problem) => {
                 self.report(problem);
@@ -68,23 +77,34 @@ impl Resolver<'_> {
         }
     }
 
+    /// Returns the full name of a Service, the listener's port, and the other ports that the listener serves.
     fn service_port(
         &self,
         reference: &ServiceReference,
         transport: Transport,
-    ) -> Result<(String, u16), Problem> {
+    ) -> Result<(String, u16, Vec<u16>), Problem> {
         let namespace = reference.namespace.as_deref().unwrap_or(self.namespace);
         let key = Key::new(namespace, &reference.name);
         self.check_consent(&key)?;
         let service = self.index.services.get(&key);
+        let mut targets = Vec::new();
         let number = match (service, reference.port.number()) {
             // It may be replaced just now, and one of type ExternalName need not list its ports.
             (None, Some(number)) => number,
             (Some(service), Some(number)) if service.external_name.is_some() => number,
-            (Some(service), _) => port(&key, &service, &reference.port, transport)?.number,
+            (Some(service), _) => {
+                let port = port(&key, &service, &reference.port, transport)?;
+                let all_targets = TargetPorts::new(self.index, namespace, &key.name, &service);
+                targets = all_targets.for_port(port);
+                // If the number is the target of another port, a direct call reaches that one.
+                let is_shadowed = all_targets.contains(port) && !targets.contains(&port.number);
+                let number = targets.first().copied().filter(|_| is_shadowed).unwrap_or(port.number);
+                targets.retain(|target| *target != number);
+                number
+            }
             (None, None) => return Err(service_not_found(&key)),
         };
-        Ok((full_name(&key.name, &key.namespace, self.domain), number))
+        Ok((full_name(&key.name, &key.namespace, self.domain), number, targets))
     }
 }
 
@@ -132,6 +152,46 @@ mod tests {
             json!(["db.example.com", 5432, {"dns": {"host": "db.example.com", "port": 5432}}])
         );
         assert_eq!(part(2), json!(["later.shop.svc.cluster.local", 80, {"addresses": ["10.0.0.1:80"]}]));
+    }
+
+    /// Returns the port and the target ports of a listener that captures this port of the Service `db`.
+    fn captured_ports(index: &Index, port: u16) -> (u16, Vec<u16>) {
+        let resolution = resolved(index, json!([{"name": "a", "service": {"name": "db", "port": port}}]));
+        assert_eq!(resolution.problems, []);
+        let listener = &resolution.config.tcp[0];
+        (listener.port.unwrap(), listener.names.target_ports.clone())
+    }
+
+    #[test]
+    fn headless_listener_serves_target_port() {
+        let index = Index::default();
+        let ports = json!([
+            {"name": "a", "port": 80, "targetPort": 8080},
+            {"name": "b", "port": 81, "targetPort": 8081},
+            {"name": "c", "port": 8081, "targetPort": 9000},
+            {"name": "d", "port": 82},
+        ]);
+        testing::service_with_spec(&index, "shop", "db", &json!({"clusterIP": "None", "ports": ports}));
+        assert_eq!(captured_ports(&index, 80), (80, vec![8080]));
+        assert_eq!(captured_ports(&index, 8080), (80, vec![8080]));
+        assert_eq!(captured_ports(&index, 8081), (9000, vec![]), "8081 is the target of another port");
+        assert_eq!(captured_ports(&index, 82), (82, vec![]));
+        testing::service_with_spec(&index, "shop", "db", &json!({"ports": ports}));
+        assert_eq!(captured_ports(&index, 80), (80, vec![]));
+    }
+
+    #[test]
+    fn headless_listener_follows_named_target_port() {
+        let index = Index::default();
+        let spec = json!({"clusterIP": "None", "ports": [{"name": "sql", "port": 80, "targetPort": "pg"}]});
+        testing::service_with_spec(&index, "shop", "db", &spec);
+        testing::policy(&index, "shop", "data", "backends: [{service: {name: db, port: 80}}]");
+        assert_eq!(captured_ports(&index, 80), (80, vec![]));
+        for (slice, port) in [("old", 5433), ("new", 5432)] {
+            testing::slice(&index, &Key::new("shop", "db"), slice, &json!([{"name": "sql", "port": port}]));
+        }
+        assert_eq!(captured_ports(&index, 80), (80, vec![5432, 5433]));
+        assert_eq!(Vec::from_iter(index.work.take_now().policies), [Key::new("shop", "data")]);
     }
 
     #[test]

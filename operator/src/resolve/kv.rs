@@ -36,7 +36,7 @@ impl Resolver<'_> {
             port_name: KV_PEERS_PORT_NAME.to_owned(),
             family: if ipv6 { AddressFamily::IPv6 } else { AddressFamily::IPv4 },
             transport: Transport::Tcp,
-            node_local: false,
+            ..ServiceBackend::default()
         });
         KvPeers {
             address: None,

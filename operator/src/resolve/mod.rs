@@ -10,6 +10,7 @@ pub(crate) mod gone;
 mod kv;
 mod protocol;
 pub(crate) mod routes;
+pub(crate) mod service;
 pub(crate) mod validate;
 
 use std::collections::BTreeSet;
@@ -144,6 +145,7 @@ impl<'a> Resolver<'a> {
             site.settings.protocol.take_if(|protocol| *protocol == Protocol::Http1);
         }
         self.leave_out_limits_of_users(&mut listener);
+        self.apply_services_to_http(spec, &mut listener);
         Some(listener)
     }
 
@@ -179,6 +181,7 @@ impl<'a> Resolver<'a> {
             route.backends = self.backends(&spec.backends, &own);
         }
         listener.backends = self.backends(&spec.backends, &own);
+        self.apply_services_to_tcp(spec, &mut listener);
         Some(listener)
     }
 
@@ -190,6 +193,7 @@ impl<'a> Resolver<'a> {
             self.refuse_routes(&spec.names);
         }
         listener.backends = self.backends(&spec.backends, &spec.at(0));
+        self.apply_services_to_udp(spec, &mut listener);
         Some(listener)
     }
 
@@ -285,6 +289,9 @@ impl<'a> Resolver<'a> {
             family: if service.ipv6 { AddressFamily::IPv6 } else { AddressFamily::IPv4 },
             transport,
             node_local: service.node_local,
+            session_affinity_timeout: None,
+            cluster_address: service.cluster_ips.first().map(|ip| (*ip, port.number).into()),
+            headless_dns: self.headless_dns(key, &service, port),
         }))
     }
 
@@ -341,7 +348,10 @@ fn port<'a>(
         has_name || wanted.number() == Some(port.number)
     };
     let ports = || service.ports.iter().filter(|port| port.transport == Some(transport));
-    ports().find(is_wanted).ok_or_else(|| {
+    // Clients of a headless Service know it by its target port.
+    let is_target =
+        |port: &&PortFact| service.headless && port.target.is_some() && port.target == wanted.number();
+    ports().find(is_wanted).or_else(|| ports().find(is_target)).ok_or_else(|| {
         let ports: Vec<String> = ports().map(describe).collect();
         let existing = if ports.is_empty() { "none".to_owned() } else { ports.join(", ") };
         Problem {

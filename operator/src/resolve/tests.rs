@@ -72,6 +72,7 @@ fn a_service_port_is_resolved_by_number_and_by_name() {
             family,
             transport: Transport::Tcp,
             node_local: name == "six",
+            ..ServiceBackend::default()
         };
         assert_eq!(source(&resolution), BackendSource::Service(expected), "{backend}");
     }
@@ -101,6 +102,7 @@ fn a_udp_listener_has_the_udp_ports_of_a_service() {
         family: AddressFamily::IPv6,
         transport: Transport::Udp,
         node_local: true,
+        ..ServiceBackend::default()
     };
     assert_eq!(good.backends[0].source, BackendSource::Service(expected));
     assert_eq!((&good.name, &good.address, good.port), (&wanted.name, &wanted.address, 5353));

@@ -71,6 +71,10 @@ impl Services for KnownServices<'_> {
         self.watched.may_use(user, owner)
     }
 
+    fn endpoint_ports(&self, owner: &str, name: &str) -> Vec<(String, u16)> {
+        self.watched.endpoint_ports(owner, name)
+    }
+
     fn allow_net_admin(&self, namespace: &str) -> bool {
         self.watched.allow_net_admin(namespace)
     }

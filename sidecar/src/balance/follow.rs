@@ -283,8 +283,11 @@ impl<D: Default + Send + Sync + 'static> Follower<D> {
         now: Instant,
     ) -> Member<D> {
         let rules = &self.plan.rules;
+        // A check at `health.port` would always fail at a cluster IP. Kubernetes checks the pods behind it.
+        let schedule =
+            rules.schedule(last_site).filter(|schedule| !endpoint.is_cluster_ip || schedule.port.is_none());
         let start = Start {
-            condition: rules.initial,
+            condition: if schedule.is_some() { rules.initial } else { Condition::Unknown },
             shared: &self.shared,
             since: running.then_some(now),
             latency: if running && rules.measures() { self.slowest(&key) } else { 0 },
@@ -294,12 +297,8 @@ impl<D: Default + Send + Sync + 'static> Follower<D> {
             self.keys.insert(tracked.backend.id, key.clone());
             tracked
         });
-        let checking = Checking {
-            listener: &self.listener,
-            checks: &self.checks,
-            observers: &self.observers,
-            schedule: rules.schedule(last_site),
-        };
+        let checking =
+            Checking { listener: &self.listener, checks: &self.checks, observers: &self.observers, schedule };
         tracked.update(endpoint, &checking);
         tracked.member(rules.slow_start, now)
     }

@@ -3,6 +3,7 @@
 //! One task per listener writes the picker; workers read snapshots of it, and report what they saw through the
 //! atomics of a [`Backend`], which lives as long as site and address stay in the sets. A pick allocates and locks nothing.
 
+mod affinity;
 mod backend;
 mod backend_list;
 mod budget;

@@ -4,6 +4,7 @@
 //! own zone, of the others, and those that are terminating.
 
 mod plan;
+mod sticky;
 
 use std::{
     ops::Range,
@@ -11,6 +12,7 @@ use std::{
 };
 
 pub(super) use self::plan::SiteState;
+use self::sticky::Affinity;
 use super::{
     Backend, Busy, SlotRequests,
     hash::hash,
@@ -82,6 +84,7 @@ struct SiteTiers {
     tiers: Vec<Tier>,
     /// Thousandths of the requests that the first tier keeps; the next one gets the others.
     kept: usize,
+    affinity: Option<Affinity>,
 }
 
 impl<D> BackendPicker<D> {
@@ -145,6 +148,11 @@ impl<D> BackendPicker<D> {
         random: &mut impl FnMut(usize) -> usize,
     ) -> Picked {
         for site in self.candidates(hint.site) {
+            if let Some(affinity) = &site.affinity
+                && let Some(index) = self.pick_sticky(site, affinity, allowed)
+            {
+                return Picked::Backend(index);
+            }
             let mut tiers = [0, 1, 2];
             if site.kept < zone::ALL && Self::draw(hint, random) >= site.kept {
                 tiers.swap(0, 1);
@@ -228,9 +236,9 @@ impl<D> BackendPicker<D> {
     }
 
     /// The share of new traffic that each backend gets by its weight, all together 1. Backends that are to get nothing
-    /// are left out, except those that get something as soon as there is no other.
+    /// are left out, except those that get something as soon as there is no other. A site with session affinity has no shares.
     pub fn shares(&self) -> impl Iterator<Item = (&Arc<Backend<D>>, f64)> {
-        self.candidates(None).take(1).flat_map(|site| {
+        self.candidates(None).take(1).filter(|site| site.affinity.is_none()).flat_map(|site| {
             let kept = site.kept as f64 / zone::ALL as f64;
             let tiers = site.tiers.iter().zip([kept, 1.0 - kept, 0.0]);
             let shares =

@@ -1,6 +1,6 @@
 //! Backend sets as discovery publishes them: immutable snapshots, the whole set each time.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use crds::units::Address;
 use tokio::sync::watch;
@@ -16,6 +16,8 @@ pub struct BackendSet {
     pub synced: bool,
     /// The sources that may have other backends to give.
     pub sources: Vec<Source>,
+    /// If set, all traffic goes to one backend until there has been none for this long.
+    pub affinity_timeout: Option<Duration>,
 }
 
 /// A source that is queried again when none of its backends can be reached.
@@ -50,6 +52,8 @@ pub struct Endpoint {
     pub hinted: Nearness,
     /// The same by node hints.
     pub node_hinted: Nearness,
+    /// The address is a Service's cluster IP, which has none of the pods' other ports.
+    pub is_cluster_ip: bool,
 }
 
 /// A location as seen from the zone, or the node, of this sidecar.
@@ -105,6 +109,7 @@ impl Endpoint {
             zone_name: None,
             hinted: Nearness::Unknown,
             node_hinted: Nearness::Unknown,
+            is_cluster_ip: false,
         }
     }
 

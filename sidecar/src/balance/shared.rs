@@ -8,7 +8,8 @@ use std::sync::{
 
 use tokio::sync::Notify;
 
-use super::Rules;
+use super::{Rules, affinity::Session};
+use crate::weak_map::WeakMap;
 
 /// Read on the data path, written when the rules change.
 #[derive(Debug)]
@@ -32,6 +33,8 @@ pub(super) struct Shared {
     max_connections: AtomicUsize,
     max_pending: AtomicUsize,
     slots: Arc<SlotRequests>,
+    /// Sessions of the sites with affinity, by site name. Only planning uses the map.
+    pub(super) sessions: WeakMap<Arc<str>, Session>,
 }
 
 /// How threads of one listener ask each other for the connections to a backend that has as many as it may.
@@ -57,6 +60,7 @@ impl Default for Shared {
             max_connections: AtomicUsize::new(usize::MAX),
             max_pending: AtomicUsize::new(usize::MAX),
             slots: Arc::default(),
+            sessions: WeakMap::default(),
         }
     }
 }

@@ -20,16 +20,18 @@ impl Checked {
         let (captured, mut listeners): (Vec<_>, Vec<_>) =
             mem::take(&mut self.listeners).into_iter().partition(|listener| listener.captured().is_some());
         for (index, port) in ports.iter().enumerate() {
-            // A listener has one socket, and a Service may have addresses of both families.
-            let first = ports[..index].iter().find(|first| port.listens.is_ipv6() && is_same(first, port));
+            // A listener has one socket. A Service may have addresses of both families, and a headless one target ports.
+            let configured = |port| captured.iter().position(|listener| listener.is_for(port));
+            let position = configured(port);
+            let first = ports[..index].iter().find(|first| {
+                port.listens.is_ipv6() && is_same(first, port)
+                    || position.is_some() && configured(first) == position
+            });
             if let Some(first) = first {
                 listeners.extend(leading_to(port, first.listens));
                 continue;
             }
-            let listener = captured
-                .iter()
-                .find(|listener| listener.is_for(port))
-                .map(|listener| listener.at_address_of(port));
+            let listener = position.map(|position| captured[position].at_address_of(port));
             listeners.extend(listener.or_else(|| passing_on(port)));
         }
         self.listeners = listeners;
@@ -61,7 +63,16 @@ impl CheckedListener {
 
     fn is_for(&self, port: &CapturedPort) -> bool {
         let transport = if matches!(self, Self::Udp(_)) { Transport::Udp } else { Transport::Tcp };
-        transport == port.transport && self.captured() == Some((&port.name, port.port))
+        let target_ports = match self {
+            Self::Http(http) => &http.names.target_ports,
+            Self::Tcp(tcp) => &tcp.names.target_ports,
+            Self::Udp(udp) => &udp.names.target_ports,
+            Self::Kv(_) => return false,
+        };
+        transport == port.transport
+            && self.captured().is_some_and(|(name, number)| {
+                name == port.name && (number == port.port || target_ports.contains(&port.port))
+            })
     }
 
     fn at_address_of(&self, port: &CapturedPort) -> Self {
@@ -93,10 +104,11 @@ fn passing_on(port: &CapturedPort) -> Option<CheckedListener> {
     Some(unchanged(port, format!("{}:{}", port.name, port.port), source))
 }
 
-/// To another listener of this process, which has the same port of the name.
+/// To another listener of this process, which serves this port of the name.
 fn leading_to(port: &CapturedPort, listener: SocketAddr) -> Option<CheckedListener> {
     let source = BackendSource::Addresses(vec![listener.to_string().parse().ok()?]);
-    Some(unchanged(port, format!("{}:{} by IPv6", port.name, port.port), source))
+    let family = if port.listens.is_ipv6() { " by IPv6" } else { "" };
+    Some(unchanged(port, format!("{}:{}{family}", port.name, port.port), source))
 }
 
 /// A listener that changes nothing: bytes go there for as long as both sides like.

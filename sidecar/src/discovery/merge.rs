@@ -1,6 +1,6 @@
 //! The sets of a site's sources -> one set, published again whenever one of them changes.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::select_all;
 use tokio::sync::watch;
@@ -13,6 +13,7 @@ use crate::balance::{BackendSet, Endpoint, Source};
 pub(super) fn publish(
     fixed: Vec<BackendSet>,
     subscriptions: Vec<(Arc<Subscription>, u32)>,
+    affinity_timeout: Option<Duration>,
     tasks: &TaskTracker,
 ) -> Backends {
     let source = |(subscription, weight): &(Arc<Subscription>, u32)| Weighted {
@@ -21,7 +22,7 @@ pub(super) fn publish(
         backends: subscription.backends.clone(),
     };
     let mut sources: Vec<Weighted> = subscriptions.iter().map(source).collect();
-    let (sender, backends) = watch::channel(Arc::new(merge(&fixed, &mut sources)));
+    let (sender, backends) = watch::channel(Arc::new(merge(&fixed, &mut sources, affinity_timeout)));
     if sources.is_empty() {
         return backends;
     }
@@ -39,7 +40,7 @@ pub(super) fn publish(
             if stopped {
                 return;
             }
-            let merged = merge(&fixed, &mut sources);
+            let merged = merge(&fixed, &mut sources, affinity_timeout);
             sender.send_if_modified(|current| {
                 let differs = **current != merged;
                 if differs {
@@ -59,8 +60,8 @@ struct Weighted {
     backends: Backends,
 }
 
-fn merge(fixed: &[BackendSet], sources: &mut [Weighted]) -> BackendSet {
-    let mut merged = BackendSet { synced: true, ..BackendSet::default() };
+fn merge(fixed: &[BackendSet], sources: &mut [Weighted], affinity_timeout: Option<Duration>) -> BackendSet {
+    let mut merged = BackendSet { synced: true, affinity_timeout, ..BackendSet::default() };
     for set in fixed {
         add(&mut merged, set, Endpoint::clone);
     }

@@ -2,7 +2,7 @@
 //! merged into one snapshot.
 //!
 //! A set that was found is kept until the source gives another: no error empties it. The last good sets of an earlier run
-//! serve until the source has first been read.
+//! serve until the source has first been read. A Service without usable endpoints has a fallback while the API is unavailable.
 
 mod addresses;
 mod dns;
@@ -28,7 +28,7 @@ use tokio_util::{
 };
 
 pub(crate) use self::loops::Graph;
-use self::own_listeners::OwnListeners;
+use self::{own_listeners::OwnListeners, service::ApiOutage};
 use crate::{
     balance::{BackendSet, Endpoint, Source, Unavailable},
     dns::Lookup,
@@ -71,6 +71,7 @@ enum Identity {
 struct Subscription {
     backends: Backends,
     source: Source,
+    outage: watch::Receiver<Option<ApiOutage>>,
     _task: DropGuard,
 }
 
@@ -110,9 +111,24 @@ impl Discovery {
         self.listeners.filter(listener, found, &self.tasks)
     }
 
-    /// Listeners that have no backends since all would lead back to them, and why.
+    /// Describes the listeners whose backends all lead back to them, and the Services whose endpoints cannot be read.
     pub fn problems(&self) -> Vec<String> {
-        self.listeners.problems()
+        let mut outages: Vec<String> = self.outages().map(|outage| outage.message).collect();
+        outages.sort_unstable();
+        outages.dedup();
+        [self.listeners.problems(), outages].concat()
+    }
+
+    /// Returns the number of Service ports that use their fallback.
+    pub fn fallbacks(&self) -> usize {
+        self.outages().filter(|outage| outage.has_fallback).count()
+    }
+
+    fn outages(&self) -> impl Iterator<Item = ApiOutage> {
+        self.subscriptions
+            .living()
+            .into_iter()
+            .filter_map(|subscription| subscription.outage.borrow().clone())
     }
 
     /// The merged set of a site's sources. Its first value holds all that is known by now. The sources are watched until
@@ -137,14 +153,22 @@ impl Discovery {
                     message: unresolved.message.clone(),
                 })),
                 BackendSource::Service(service) => {
-                    subscriptions.push((self.follow(Identity::Service(service.clone())), *weight))
+                    // Sites with and without affinity share one watch.
+                    let service = ServiceBackend { session_affinity_timeout: None, ..service.clone() };
+                    subscriptions.push((self.follow(Identity::Service(service)), *weight))
                 }
                 BackendSource::Dns(dns) => {
                     subscriptions.push((self.follow(Identity::Dns(dns.clone())), *weight))
                 }
             }
         }
-        merge::publish(fixed, subscriptions, &self.tasks)
+        let affinity_timeout = match sources {
+            [WeightedSource { source: BackendSource::Service(service), .. }] => {
+                service.session_affinity_timeout
+            }
+            _ => None,
+        };
+        merge::publish(fixed, subscriptions, affinity_timeout.map(crds::units::Duration::as_std), &self.tasks)
     }
 
     fn follow(&self, identity: Identity) -> Arc<Subscription> {
@@ -164,22 +188,23 @@ impl Discovery {
         let publisher =
             Publisher { sender: publisher, state: self.state.clone(), key, source: source.clone() };
         let stop = self.stop.child_token();
+        let (outage_sender, outage) = watch::channel(None);
+        let lookup = self.lookup.clone();
         let task = match identity.clone() {
             Identity::Service(service) => {
                 let (cluster, locality) = (self.cluster.clone(), self.locality.clone());
                 self.tasks.spawn(until(stop.clone(), async move {
-                    service::follow(&cluster, &service, &locality, &publisher).await;
+                    let fallback =
+                        service::Fallback::new(&service, lookup.as_ref(), &publisher, outage_sender);
+                    service::follow(&cluster, &service, &locality, &publisher, &fallback).await;
                 }))
             }
-            Identity::Dns(dns) => {
-                let lookup = self.lookup.clone();
-                self.tasks.spawn(until(stop.clone(), async move {
-                    dns::follow(lookup.as_ref(), &dns, &publisher).await;
-                }))
-            }
+            Identity::Dns(dns) => self.tasks.spawn(until(stop.clone(), async move {
+                dns::follow(lookup.as_ref(), &dns, &publisher).await;
+            })),
         };
         drop(task);
-        Subscription { backends, source, _task: stop.drop_guard() }
+        Subscription { backends, source, outage, _task: stop.drop_guard() }
     }
 }
 
@@ -197,7 +222,15 @@ pub fn state_keys<'a>(sources: impl Iterator<Item = &'a BackendSource>) -> Vec<S
 impl Identity {
     fn state_key(&self) -> String {
         match self {
-            Self::Service(ServiceBackend { namespace, name, port_name, family, transport, node_local }) => {
+            Self::Service(ServiceBackend {
+                namespace,
+                name,
+                port_name,
+                family,
+                transport,
+                node_local,
+                ..
+            }) => {
                 // As earlier releases wrote it, where it is what they had.
                 let transport = if *transport == Transport::Udp { "/udp" } else { "" };
                 let local = if *node_local { "/local" } else { "" };
@@ -256,6 +289,16 @@ impl Publisher {
                 "backends changed"
             );
             self.state.save_set(&self.key, &set.endpoints);
+        }
+    }
+
+    /// Returns a publisher for the same set that saves nothing for a restart.
+    fn without_state(&self) -> Self {
+        Self {
+            sender: self.sender.clone(),
+            state: Arc::default(),
+            key: self.key.clone(),
+            source: self.source.clone(),
         }
     }
 

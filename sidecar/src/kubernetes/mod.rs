@@ -199,6 +199,14 @@ where
         (self.events, self.owed) = (None, None);
     }
 
+    /// Lists all objects again. A watch that resumes after an error is silent until an object changes, so only a
+    /// listing shows that the API is back.
+    pub fn relist(&mut self) {
+        if self.complete {
+            self.events = None;
+        }
+    }
+
     /// Waits for the next change, or the next error. Errors of one kind in a row are reported once.
     pub async fn next(&mut self) -> Seen<T> {
         loop {

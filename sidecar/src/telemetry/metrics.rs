@@ -11,6 +11,7 @@ pub struct Control {
     last_reload_success: Gauge,
     rejected: Counter,
     listeners_refused: Gauge,
+    service_fallbacks: Gauge,
     generation: Gauge,
     started: Gauge,
 }
@@ -29,6 +30,10 @@ crds::metrics! {
     LISTENERS_REFUSED: Gauge = "sidecar_listeners_refused", &[],
         "Listeners that could not be opened or changed as configured, and keep their previous state",
         "When a port does not respond, or not as configured: `/ready` on the same port names the listener and the reason";
+
+    SERVICE_FALLBACKS: Gauge = "sidecar_service_fallbacks", &[],
+        "Service ports that are called by their cluster IP or DNS name, because their EndpointSlices cannot be read",
+        "Above 0 the pod cannot use the API server, often because of a NetworkPolicy: `/status` on the same port names the Services and the error";
 
     GENERATION: Gauge = "sidecar_config_generation", &[],
         "Generation of the policy that the configuration in use was made from; 0 for one written by hand",
@@ -50,6 +55,7 @@ impl Control {
         LAST_RELOAD_SUCCESS.register(registry, control.last_reload_success.clone());
         REJECTED.register(registry, control.rejected.clone());
         LISTENERS_REFUSED.register(registry, control.listeners_refused.clone());
+        SERVICE_FALLBACKS.register(registry, control.service_fallbacks.clone());
         GENERATION.register(registry, control.generation.clone());
         STARTED.register(registry, control.started.clone());
         control
@@ -71,6 +77,10 @@ impl Control {
 
     pub fn listeners_refused(&self, listeners: usize) {
         self.listeners_refused.set(i64::try_from(listeners).unwrap_or(i64::MAX));
+    }
+
+    pub fn set_service_fallbacks(&self, count: usize) {
+        self.service_fallbacks.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
     pub fn started(&self) {

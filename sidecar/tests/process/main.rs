@@ -6,6 +6,7 @@ mod admin;
 mod balance;
 mod config_file;
 mod ending;
+mod kubernetes;
 mod l4;
 mod loops;
 mod metrics;

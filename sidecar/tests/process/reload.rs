@@ -247,7 +247,7 @@ fn no_kind_of_change_drops_a_request() {
     assert_eq!(
         changed,
         // Clients must take part in the PROXY protocol.
-        fields_of::<HttpListener>(&["name", "address", "port", "captured", "proxyProtocol"]),
+        fields_of::<HttpListener>(&["name", "address", "port", "captured", "targetPorts", "proxyProtocol"]),
         "each field has a change"
     );
     // Where a site only serves routes, and there are none, it serves no request.

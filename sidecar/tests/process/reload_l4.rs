@@ -164,7 +164,7 @@ fn no_kind_of_change_to_a_tcp_listener_ends_a_connection_or_refuses_one() {
     }
     assert_eq!(
         changed,
-        fields_of::<Tcp>(&["name", "address", "port", "captured"]),
+        fields_of::<Tcp>(&["name", "address", "port", "captured", "targetPorts"]),
         "each field has a change"
     );
 }
@@ -264,7 +264,7 @@ fn no_kind_of_change_to_a_udp_listener_ends_a_session_or_refuses_one() {
     }
     assert_eq!(
         changed,
-        fields_of::<Udp>(&["name", "address", "port", "captured"]),
+        fields_of::<Udp>(&["name", "address", "port", "captured", "targetPorts"]),
         "each field has a change"
     );
 }

@@ -13,6 +13,8 @@ mod redirect;
 #[cfg(test)]
 mod redirect_tests;
 #[cfg(test)]
+mod service_tests;
+#[cfg(test)]
 mod tests;
 
 use std::net::Ipv4Addr;
@@ -28,6 +30,9 @@ pub(super) use self::present::{added_sysctl, host_aliases, is_own_alias};
 pub(crate) use self::redirect::{RedirectedServices, allows_net_admin, no_net_admin};
 use self::{obstacles::Obstacles, patch::FIRST_UNPRIVILEGED, redirect::FreePorts};
 use super::{placement::Placement, pod::Pod, services::Services};
+
+/// Ends the explanation for a name that is left out although its listener adds TLS.
+pub(crate) const BYPASSES_TLS: &str = "; its calls bypass the TLS of the policy";
 
 /// What is captured in one pod, and what is not.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -66,6 +71,7 @@ pub(crate) enum Reason {
     ServiceNotFound,
     PortNotFound,
     TooManyPorts,
+    UnsupportedProtocol,
     /// Only where no cluster says what Services there are.
     Unknown,
 }
@@ -81,6 +87,7 @@ impl Reason {
             Self::ServiceNotFound => "ServiceNotFound",
             Self::PortNotFound => "PortNotFound",
             Self::TooManyPorts => "TooManyPorts",
+            Self::UnsupportedProtocol => "UnsupportedProtocol",
             Self::Unknown => "Unknown",
         }
     }
@@ -130,7 +137,8 @@ impl Captured {
                 )),
             }
         }
-        for name in names {
+        for mut name in names {
+            let blocked_ports = name.remove_optional_ports(|port| obstacles.is_taken(port));
             let mut left_out = obstacles.of_all_ways(&name);
             if left_out.is_none() {
                 if let Some(redirected) = free_ports.as_mut().and_then(|free| free.redirected(&name)) {
@@ -142,11 +150,21 @@ impl Captured {
                 }
                 left_out = obstacles.of_hosts_file(&name);
             }
-            if let Some(left_out) = left_out {
+            if let Some(mut left_out) = left_out {
+                let may_be_redirected = spec.capture == Capture::Redirect && name.awaits_cluster_ip;
+                if name.uses_tls && left_out.reason != Reason::Unknown && !may_be_redirected {
+                    left_out.why.push_str(BYPASSES_TLS);
+                }
                 captured.warnings.push(left_out.in_words());
                 captured.left_out.push(left_out);
                 continue;
             }
+            captured.warnings.extend(blocked_ports.iter().map(|port| {
+                format!(
+                    "{}:{port} reaches this pod itself, which uses that port: call the Service's port",
+                    name.short
+                )
+            }));
             if name.has_ipv6 {
                 captured.warnings.push(format!(
                     "{} has IPv6 too: clients that only ask for that call it directly",

@@ -12,6 +12,7 @@ use crds::{
 };
 
 use super::{Reason, Services};
+use crate::inject::services::{ServiceFact, TargetPorts};
 
 /// Most ports of one name: each is a socket in every pod.
 const MOST_PORTS: usize = 64;
@@ -35,6 +36,21 @@ pub(super) struct Name<'a> {
     pub(super) has_ipv6: bool,
     /// Why no pod can have it.
     pub(super) obstacle: Option<(Reason, String)>,
+    /// A listener adds TLS to its calls, so a direct call is no substitute.
+    pub(super) uses_tls: bool,
+    /// Target ports of a headless Service that neither its `port` fields nor the policy mention.
+    extra_ports: Vec<(u16, Transport)>,
+    /// It is headless, and the number of a named target port is not known.
+    pub(super) has_unresolved_port: bool,
+    /// It has a port that the sidecar cannot forward.
+    pub(super) has_sctp: bool,
+    /// It is a Service from a manifest, which gets its cluster IP when it is applied.
+    pub(super) awaits_cluster_ip: bool,
+}
+
+fn uses_tls(spec: &SidecarPolicySpec, listener: &str) -> bool {
+    spec.http.iter().any(|http| http.name == listener && http.sites.iter().any(|site| site.tls.is_some()))
+        || spec.tcp.iter().any(|tcp| tcp.name == listener && tcp.backend_tls.is_some())
 }
 
 /// The full name of a Service, by which it is known in configurations and pods.
@@ -107,6 +123,8 @@ pub(super) fn names<'a>(
                     names.len() - 1
                 });
                 let name = &mut names[index];
+                name.uses_tls |= uses_tls(spec, listener.listener);
+                name.extra_ports.retain(|(port, _)| Some(*port) != reference.port.number());
                 if let Some(port) = reference.port.number()
                     && (name.is_external || name.ports.is_empty())
                 {
@@ -121,6 +139,7 @@ pub(super) fn names<'a>(
                     names.len() - 1
                 });
                 names[index].add(port, listener.transport);
+                names[index].uses_tls |= uses_tls(spec, listener.listener);
             }
         }
     }
@@ -143,7 +162,9 @@ pub(crate) fn service_ports(
         let is_gone = matches!(name.obstacle, Some((Reason::ServiceNotFound, _)));
         name.service.is_some() && !is_gone
     };
-    let names = names(spec, namespace, services, domain);
+    let mut names = names(spec, namespace, services, domain);
+    // A new pod may lack these too, so they make no pod outdated.
+    names.iter_mut().for_each(|name| drop(name.remove_optional_ports(|_| true)));
     names.iter().filter(is_known).flat_map(Name::captured_ports).collect()
 }
 
@@ -174,12 +195,10 @@ fn service<'a>(
         Some(service) => {
             found.is_external = service.external_name.is_some();
             found.has_ipv6 = service.has_ipv6;
+            found.awaits_cluster_ip =
+                service.cluster_ips.is_empty() && !service.headless && !found.is_external;
             found.cluster_ips.clone_from(&service.cluster_ips);
-            for port in &service.ports {
-                if let Some(transport) = port.transport {
-                    found.add(port.number, transport);
-                }
-            }
+            found.add_service_ports(&service, &TargetPorts::new(services, owner, name, &service));
         }
     }
     found
@@ -197,7 +216,38 @@ impl Name<'_> {
             is_external: false,
             has_ipv6: false,
             obstacle: None,
+            uses_tls: false,
+            extra_ports: Vec::new(),
+            has_unresolved_port: false,
+            has_sctp: false,
+            awaits_cluster_ip: false,
         }
+    }
+
+    fn add_service_ports(&mut self, service: &ServiceFact, targets: &TargetPorts<'_>) {
+        self.has_unresolved_port = targets.is_unresolved();
+        for port in &service.ports {
+            let Some(transport) = port.transport else {
+                self.has_sctp = true;
+                continue;
+            };
+            // Targets come first: the sidecar opens a listener on its first port, and forwards the others to that.
+            for target in targets.for_port(port) {
+                self.add(target, transport);
+                self.extra_ports.push((target, transport));
+            }
+            self.add(port.number, transport);
+        }
+        self.extra_ports.retain(|(target, _)| service.ports.iter().all(|port| port.number != *target));
+    }
+
+    /// Removes and returns the optional ports for which `is_blocked` holds. If the sidecar adds TLS, the target port is
+    /// the server's TLS port, which a plain-text client does not call. A clash there must not cost the whole name.
+    pub(super) fn remove_optional_ports(&mut self, is_blocked: impl Fn(u16) -> bool) -> Vec<u16> {
+        let is_removed = |port: &mut (u16, Transport)| {
+            self.uses_tls && self.extra_ports.contains(port) && is_blocked(port.0)
+        };
+        self.ports.extract_if(.., is_removed).map(|(port, _)| port).collect()
     }
 
     fn add(&mut self, port: u16, transport: Transport) {

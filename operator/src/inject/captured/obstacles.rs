@@ -106,6 +106,14 @@ impl<'a> Obstacles<'a> {
             let why = format!("the pod's hosts file has {alias} already, by hostname or hostAliases");
             return Some(left_out(Reason::HostsFile, why));
         }
+        if name.has_sctp {
+            let why = "it has an SCTP port, which the sidecar cannot forward";
+            return Some(left_out(Reason::UnsupportedProtocol, why.to_owned()));
+        }
+        if name.has_unresolved_port && !name.uses_tls {
+            let why = "it is headless, and no pod gives its named targetPort a number yet";
+            return Some(left_out(Reason::PortNotFound, why.to_owned()));
+        }
         let is_taken = |(port, transport): &(u16, Transport)| {
             self.taken.iter().find(|(taken, of, _)| (taken, of) == (port, transport))
         };

@@ -32,6 +32,10 @@ impl Services for FakeServices {
         found.map(|(_, name, service)| ((*name).to_owned(), Arc::clone(service))).collect()
     }
 
+    fn endpoint_ports(&self, _: &str, name: &str) -> Vec<(String, u16)> {
+        Vec::from_iter((name == "members").then(|| (String::new(), 7000)))
+    }
+
     fn allow_net_admin(&self, _: &str) -> bool {
         !self.refuses_net_admin
     }

@@ -2,7 +2,7 @@
 
 use std::{fmt::Write as _, sync::Arc};
 
-use super::{BackendPicker, SiteId, SiteTiers};
+use super::{Affinity, BackendPicker, SiteId, SiteTiers};
 use crate::balance::{
     BackendSet, Condition, Endpoint, Rules,
     hash::hash,
@@ -62,7 +62,17 @@ impl<D> BackendPicker<D> {
             let tiers: Vec<_> = tiers.into_iter().flatten().collect();
             let id = SiteId::of(&site.name);
             let name = || Arc::clone(&site.name);
-            let of_site = |tiers, kept, is_fit| SiteTiers { id, position, is_fit, name: name(), tiers, kept };
+            let affinity =
+                site.set.affinity_timeout.map(|timeout| Affinity::for_site(&site.name, timeout, shared));
+            let of_site = |tiers, kept, is_fit| SiteTiers {
+                id,
+                position,
+                is_fit,
+                name: name(),
+                tiers,
+                kept,
+                affinity: affinity.clone(),
+            };
             let only = |tier| of_site(vec![tier], zone::ALL, false);
             let of_ejected = || tier(&|member, _| member.is_usable() && member.ejected).map(only);
             let of_failed = || {

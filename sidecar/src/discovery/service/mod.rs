@@ -1,15 +1,18 @@
 //! A Service's backends: EndpointSlices -> [`slices`] -> one set. core/v1 Endpoints only where there are no slices.
 
 pub(crate) mod endpoints;
+mod fallback;
 pub(crate) mod slices;
 
 #[cfg(test)]
 mod tests;
 
 use crds::config::ServiceBackend;
+use futures::future::OptionFuture;
 use k8s_openapi::api::{core::v1::Endpoints, discovery::v1::EndpointSlice};
 use kube::{Api, runtime::watcher};
 
+pub(super) use self::fallback::{ApiOutage, Fallback};
 use super::{Locality, Publisher};
 use crate::{
     balance::{Endpoint, Unavailable},
@@ -37,13 +40,14 @@ pub(super) async fn follow(
     service: &ServiceBackend,
     locality: &Locality,
     publisher: &Publisher,
+    fallback: &Fallback<'_>,
 ) {
-    if follow_slices(cluster, service, locality, publisher).await == Served::Absent {
+    if follow_slices(cluster, service, locality, publisher, fallback).await == Served::Absent {
         tracing::warn!(
             service = name(service),
             "this Kubernetes has no EndpointSlices; its Endpoints are used, which name at most 1000 addresses"
         );
-        follow_endpoints(cluster, service, publisher).await;
+        follow_endpoints(cluster, service, publisher, fallback).await;
     }
 }
 
@@ -59,6 +63,7 @@ async fn follow_slices(
     service: &ServiceBackend,
     locality: &Locality,
     publisher: &Publisher,
+    fallback: &Fallback<'_>,
 ) -> Served {
     let watched = watcher::Config::default().labels(&format!("{SERVICE_LABEL}={}", service.name));
     let api = |client| Api::<EndpointSlice>::namespaced(client, &service.namespace);
@@ -66,6 +71,9 @@ async fn follow_slices(
     let mut events =
         follow_objects(cluster, what, api, watched, |slice| slices::read(&slice, service, locality))
             .by_relay();
+    // No listing has arrived since the start or the last error.
+    let mut is_stale = true;
+    let mut running_fallback = None;
     loop {
         let seen = tokio::select! {
             seen = events.next() => seen,
@@ -73,10 +81,22 @@ async fn follow_slices(
                 events.watch_server();
                 continue;
             }
+            () = fallback.needed(), if is_stale && running_fallback.is_none() => {
+                events.relist();
+                running_fallback = Some(Box::pin(fallback.run()));
+                continue;
+            }
+            Some(()) = OptionFuture::from(running_fallback.as_mut()) => continue,
         };
+        is_stale = matches!(seen, Seen::WatchError(_));
         match seen {
-            Seen::Objects(parts) => publish(service, parts.values(), publisher),
+            Seen::Objects(parts) => {
+                running_fallback = None;
+                fallback.record_recovery();
+                publish(service, parts.values(), publisher);
+            }
             Seen::WatchError(error) => {
+                fallback.record_error(&error.message);
                 // A Service that is not there has no slices, which is an empty list: only a missing API is 404.
                 if error.kind == WatchErrorKind::NotServed && cluster.lacks("discovery.k8s.io/v1").await {
                     return Served::Absent;
@@ -88,14 +108,22 @@ async fn follow_slices(
     }
 }
 
-async fn follow_endpoints(cluster: &Cluster, service: &ServiceBackend, publisher: &Publisher) {
+async fn follow_endpoints(
+    cluster: &Cluster,
+    service: &ServiceBackend,
+    publisher: &Publisher,
+    fallback: &Fallback<'_>,
+) {
     let watched = watcher::Config::default().fields(&format!("metadata.name={}", service.name));
     let api = |client| Api::<Endpoints>::namespaced(client, &service.namespace);
     let what = format!("Endpoints of {}", name(service));
     let mut events = follow_objects(cluster, what, api, watched, |object| endpoints::read(&object, service));
     loop {
         match events.next().await {
-            Seen::Objects(parts) => publish(service, parts.values(), publisher),
+            Seen::Objects(parts) => {
+                fallback.record_recovery();
+                publish(service, parts.values(), publisher);
+            }
             Seen::WatchError(error) => {
                 publisher.failed(reason(service, format!("its Endpoints cannot be read: {}", error.message)));
             }

@@ -17,7 +17,7 @@ fn service(port_name: &str) -> ServiceBackend {
         port_name: port_name.to_owned(),
         family: AddressFamily::IPv4,
         transport: Transport::Tcp,
-        node_local: false,
+        ..ServiceBackend::default()
     }
 }
 

@@ -161,6 +161,47 @@ async fn the_last_good_set_serves_until_the_first_list() {
 }
 
 #[tokio::test]
+async fn falls_back_when_stale_endpoints_fail() {
+    let directory = tempfile::tempdir().unwrap();
+    let state = || StateDir::new(Some(directory.path().to_owned()));
+    let list = || Reply::List(vec![slice("a", 1, &["10.0.0.1"])]);
+    let (fake, cluster) = FakeApi::start([list()]).await;
+    fake.then((0..100).map(|_| Reply::Status(403)));
+    let mut discovery = service_discovery(cluster, state());
+    let mut source = WeightedSource::from(minio());
+    source.service_mut().unwrap().cluster_address = "10.96.0.9:80".parse().ok();
+    let mut backends = discovery.subscribe(&[source]);
+    let set = wait(&mut backends, "the list", |set| !set.endpoints.is_empty()).await;
+
+    let unreachable = set.sources[0].report_unreachable();
+    wait(&mut backends, "the fallback", |set| addresses(set) == ["10.96.0.9:80"]).await;
+    drop(unreachable);
+    assert!(discovery.problems()[0].contains("scripted 403"), "{:?}", discovery.problems());
+    let saved = state().load_set(&state_keys([minio()].iter())[0]).unwrap();
+    assert_eq!(saved[0].address, set.endpoints[0].address, "the fallback is not saved");
+
+    // No slice has changed, so a resumed watch would stay silent.
+    fake.replace_script([list()]);
+    wait(&mut backends, "the endpoints", |set| addresses(set) == ["10.0.0.1:9000"]).await;
+    assert_eq!(discovery.fallbacks(), 0);
+}
+
+#[tokio::test]
+async fn reports_outage_without_fallback() {
+    let (_fake, cluster) = FakeApi::start([]).await;
+    let mut discovery = service_discovery(cluster, StateDir::default());
+    let _backends = discovery.subscribe(&[minio().into()]);
+    let reported = async {
+        while discovery.problems().is_empty() {
+            time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    time::timeout(DEADLINE, reported).await.unwrap();
+    assert!(discovery.problems()[0].starts_with("Service storage/minio has no usable backends"));
+    assert_eq!(discovery.fallbacks(), 0);
+}
+
+#[tokio::test]
 async fn a_config_map_is_followed_by_name() {
     use crate::config::source::{Reading, api};
 

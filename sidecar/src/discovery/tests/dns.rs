@@ -272,3 +272,17 @@ async fn a_name_is_queried_again_at_once_if_there_are_other_servers() {
     wait(&mut backends, "the next one", |set| addresses(set) == ["10.0.0.2:80"]).await;
     assert_eq!(lookup.queried.lock().unwrap()[1].as_secs(), 10);
 }
+
+#[tokio::test]
+async fn headless_service_falls_back_to_dns() {
+    let (_fake, cluster) = super::fake_api::FakeApi::start([]).await;
+    let answer = Answer { addresses: vec!["10.0.0.7".parse().unwrap()], ttl: Duration::from_secs(30) };
+    let lookup = Arc::new(scripted(vec![Ok(answer)]));
+    let mut discovery = discovery(cluster, lookup.clone(), StateDir::default());
+    let mut source = WeightedSource::from(minio());
+    let host = "minio.storage.svc.cluster.local.";
+    source.service_mut().unwrap().headless_dns = Some(DnsBackend::new(host.parse().unwrap(), 9000));
+    let mut backends = discovery.subscribe(&[source]);
+    wait(&mut backends, "the fallback", |set| addresses(set) == ["10.0.0.7:9000"]).await;
+    assert_eq!((&*lookup.hosts.lock().unwrap()[0], discovery.fallbacks()), (host, 1));
+}

@@ -60,6 +60,10 @@ impl FakeApi {
         self.script.lock().unwrap().extend(replies);
     }
 
+    pub(super) fn replace_script(&self, replies: impl IntoIterator<Item = Reply>) {
+        *self.script.lock().unwrap() = replies.into_iter().collect();
+    }
+
     pub(super) fn requests(&self) -> Vec<String> {
         self.requests.lock().unwrap().clone()
     }

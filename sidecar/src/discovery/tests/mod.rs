@@ -35,9 +35,7 @@ fn minio() -> BackendSource {
         namespace: "storage".to_owned(),
         name: "minio".to_owned(),
         port_name: "http".to_owned(),
-        family: Default::default(),
-        transport: Default::default(),
-        node_local: false,
+        ..ServiceBackend::default()
     })
 }
 

@@ -58,6 +58,7 @@ impl Control {
 
     /// Reports what the start waits for, or what is wrong after it.
     pub(super) fn update_health(&self) {
+        self.metrics.set_service_fallbacks(self.discovery.fallbacks());
         self.health.refuse(self.refused_listeners.clone());
         if self.current.is_some() && !self.health.is_started() {
             let waiting = self.listeners.unsynced().into_iter();

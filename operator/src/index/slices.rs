@@ -1,0 +1,40 @@
+//! The ports in the EndpointSlices of headless Services. Only they give the number of a named `targetPort`.
+
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+
+use super::{Change, Index, Key};
+
+/// The label that Kubernetes puts on the EndpointSlices of headless Services.
+pub(crate) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
+const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+
+/// The ports of one EndpointSlice. Its endpoints are dropped, so that pod churn requeues nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SlicePorts {
+    pub(super) service: String,
+    pub(super) ports: Vec<(String, u16)>,
+}
+
+impl SlicePorts {
+    pub fn parse(slice: EndpointSlice) -> Option<Self> {
+        let service = slice.metadata.labels?.remove(SERVICE_LABEL)?;
+        let ports = slice.ports?.into_iter().filter_map(|port| {
+            let number = u16::try_from(port.port?).ok().filter(|number| *number != 0)?;
+            Some((port.name.unwrap_or_default(), number))
+        });
+        Some(Self { service, ports: ports.collect() })
+    }
+}
+
+impl Index {
+    /// Requeues the policies that use a Service whose named target ports may have changed.
+    pub(super) fn slices_changed(&self, changes: &[Change<SlicePorts>]) {
+        let services = changes.iter().flat_map(|change| {
+            let slices = change.before.iter().chain(&change.after);
+            slices.map(|slice| Key::new(&change.key.namespace, &slice.service))
+        });
+        let is_affected =
+            |key: &Key| self.services.get(key).is_some_and(|service| service.needs_endpoint_ports());
+        self.add_users(&services.filter(is_affected).collect());
+    }
+}

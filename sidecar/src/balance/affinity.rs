@@ -1,0 +1,63 @@
+//! Session affinity as kube-proxy implements `ClientIP`, for a listener whose only client is its own pod.
+//!
+//! Threads share the session without a lock. A new backend is chosen by rendezvous hashing with a shared seed, so
+//! threads that choose concurrently agree.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::time::{Duration, Instant};
+
+use super::hash::mix;
+
+const UNPINNED: u64 = u64::MAX;
+
+/// The pod's session with one site. It outlives picker snapshots.
+#[derive(Debug)]
+pub(super) struct Session {
+    created_at: Instant,
+    /// Milliseconds from `created_at` to the last pick.
+    last_used: AtomicU64,
+    /// Random, so that the sessions of different pods spread over the backends.
+    salt: u64,
+    seed: AtomicU64,
+    /// ID of the pinned backend, or [`UNPINNED`].
+    pinned: AtomicU64,
+}
+
+impl Session {
+    pub(super) fn new() -> Self {
+        let salt = fastrand::u64(..);
+        Self {
+            created_at: Instant::now(),
+            last_used: AtomicU64::new(0),
+            salt,
+            seed: AtomicU64::new(salt),
+            pinned: AtomicU64::new(UNPINNED),
+        }
+    }
+
+    /// Records a pick and returns the session's seed. Starts a new session if the last pick is older than `timeout`.
+    pub(super) fn refresh(&self, timeout: Duration) -> u64 {
+        let now = u64::try_from(self.created_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let last_used = self.last_used.load(Ordering::Acquire);
+        if Duration::from_millis(now.saturating_sub(last_used)) > timeout {
+            self.seed.store(mix(self.salt ^ mix(last_used + 1)), Ordering::Relaxed);
+            self.pinned.store(UNPINNED, Ordering::Relaxed);
+        }
+        self.last_used.fetch_max(now, Ordering::Release);
+        self.seed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_pinned_to(&self, backend_id: u64) -> bool {
+        self.pinned.load(Ordering::Relaxed) == backend_id
+    }
+
+    pub(super) fn pin(&self, backend_id: u64) {
+        self.pinned.store(backend_id, Ordering::Relaxed);
+    }
+}
+
+/// Returns the rank of a backend in a session. The highest rank is preferred.
+pub(super) fn rank(seed: u64, backend_id: u64) -> u64 {
+    mix(seed ^ mix(backend_id))
+}

@@ -1,0 +1,176 @@
+//! Picks a backend in a site with session affinity.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use super::{BackendPicker, SiteTiers};
+use crate::balance::{
+    Backend,
+    affinity::{Session, rank},
+    shared::Shared,
+    tier::Tier,
+    zone,
+};
+
+/// The session affinity of one site.
+#[derive(Clone)]
+pub(super) struct Affinity {
+    session: Arc<Session>,
+    timeout: Duration,
+}
+
+impl Affinity {
+    /// Continues the site's session if the previous snapshot has one.
+    pub(super) fn for_site(site: &Arc<str>, timeout: Duration, shared: &Shared) -> Self {
+        let Ok(session) =
+            shared.sessions.get_or_make(Arc::clone(site), || Ok::<_, Infallible>(Session::new()));
+        Self { session, timeout }
+    }
+}
+
+impl<D> BackendPicker<D> {
+    /// Returns the pinned backend. The pin moves only when that backend stops taking new traffic. While it is merely
+    /// full, suspect or already tried, the same substitute is returned each time.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn pick_sticky(
+        &self,
+        site: &SiteTiers,
+        Affinity { session, timeout }: &Affinity,
+        allowed: &dyn Fn(&Backend<D>) -> bool,
+    ) -> Option<usize> {
+        let seed = session.refresh(*timeout);
+        let id = |index: usize| self.backends[index].id;
+        let by_rank = |index: &usize| rank(seed, id(*index));
+        let active_tiers = site.tiers.iter().take(if site.kept < zone::ALL { 2 } else { 1 });
+        let pinned = active_tiers.flat_map(Tier::backends).find(|index| session.is_pinned_to(id(*index)));
+        let pinned = pinned.or_else(|| {
+            let leaves_zone = (seed % zone::ALL as u64) as usize >= site.kept;
+            let index = site.tiers.get(usize::from(leaves_zone))?.backends().max_by_key(by_rank)?;
+            session.pin(id(index));
+            Some(index)
+        });
+        let is_eligible = |index: &usize| allowed(&self.backends[*index]) && !self.is_full(*index);
+        let substitute = |tier: &Tier| tier.backends().filter(is_eligible).max_by_key(by_rank);
+        pinned.filter(is_eligible).or_else(|| site.tiers.iter().find_map(substitute))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::balance::{
+        BackendSet, Condition, Endpoint, PickHint, Picked, Rules, member::Member, picker::SiteState,
+    };
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// A listener whose backends are identified by their port, from 0 to 15.
+    struct Listener {
+        shared: Arc<Shared>,
+        backends: Vec<Arc<Backend<()>>>,
+        picker: BackendPicker<()>,
+    }
+
+    impl Listener {
+        fn new(ports: &[u16]) -> Self {
+            let backend = |port: u16| {
+                let address = ([127, 0, 0, 1], port).into();
+                Arc::new(Backend::new("main".into(), address, None, Arc::default(), Default::default()))
+            };
+            let backends = (0..16).map(backend).collect();
+            let mut listener = Self { shared: Arc::default(), backends, picker: BackendPicker::empty() };
+            listener.plan(ports, None);
+            listener
+        }
+
+        fn plan(&mut self, ports: &[u16], terminating: Option<u16>) {
+            let endpoint = |port: &u16| Endpoint {
+                terminating: terminating == Some(*port),
+                ..Endpoint::at(([127, 0, 0, 1], *port))
+            };
+            let member = |port: &u16| Member {
+                backend: Arc::clone(&self.backends[usize::from(*port)]),
+                condition: Condition::Up,
+                failure: None,
+                ejected: false,
+                weight: 1,
+            };
+            let endpoints = ports.iter().map(endpoint).collect();
+            let set = BackendSet { endpoints, affinity_timeout: Some(TIMEOUT), ..BackendSet::default() };
+            let site = SiteState {
+                name: "main".into(),
+                set: Arc::new(set),
+                members: ports.iter().map(member).collect(),
+            };
+            let config: crds::config::HttpListener =
+                serde_yaml::from_str("{name: a, port: 1, sites: []}").unwrap();
+            self.picker = BackendPicker::plan(&[site], &Rules::from(&config), &self.shared);
+        }
+
+        /// Returns the port of the only backend that 50 picks reach.
+        fn pick(&self, tried: Option<u16>) -> u16 {
+            let port = |backend: &Backend<()>| backend.address.ip().unwrap().port();
+            let was_tried = |backend: &Backend<()>| Some(port(backend)) == tried;
+            let pick = |_| match self.picker.pick(&PickHint::default(), was_tried, |n| fastrand::usize(..n)) {
+                Picked::Backend(index) => port(&self.picker.backends[index]),
+                other => panic!("{other:?}"),
+            };
+            let mut ports: BTreeSet<u16> = (0..50).map(pick).collect();
+            assert_eq!(ports.len(), 1, "{ports:?}");
+            ports.pop_first().unwrap()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn affinity_survives_scale_up() {
+        let mut listener = Listener::new(&[0, 1]);
+        let pinned = listener.pick(None);
+        listener.plan(&Vec::from_iter(0..16), None);
+        assert_eq!(listener.pick(None), pinned);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn affinity_survives_retry() {
+        let listener = Listener::new(&[0, 1, 2, 3]);
+        let pinned = listener.pick(None);
+        assert_ne!(listener.pick(Some(pinned)), pinned);
+        assert_eq!(listener.pick(None), pinned);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn affinity_leaves_terminating_backend() {
+        let mut listener = Listener::new(&[0, 1, 2]);
+        let first = listener.pick(None);
+        listener.plan(&[0, 1, 2], Some(first));
+        let second = listener.pick(None);
+        assert_ne!(second, first);
+        listener.plan(&[0, 1, 2], None);
+        assert_eq!(listener.pick(None), second);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn affinity_expires_only_when_idle() {
+        let listener = Listener::new(&[0, 1, 2, 3]);
+        for (idle, moves) in [(TIMEOUT, false), (TIMEOUT + Duration::from_secs(1), true)] {
+            let mut ports = BTreeSet::new();
+            for _ in 0..40 {
+                ports.insert(listener.pick(None));
+                tokio::time::advance(idle).await;
+            }
+            assert_eq!(ports.len() > 1, moves, "{idle:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn affinity_spreads_pods() {
+        let ports: BTreeSet<u16> = (0..100).map(|_| Listener::new(&[0, 1, 2]).pick(None)).collect();
+        assert_eq!(ports.len(), 3);
+    }
+
+    #[test]
+    fn affinity_disables_rebalancing() {
+        assert_eq!(Listener::new(&[0, 1]).picker.shares().count(), 0);
+    }
+}
