@@ -20,13 +20,15 @@ pub mod conditions {
     pub const HEALTHY: &str = "Healthy";
     /// Listeners of the policy are left out of pods whose main policy has their name or port. Reported only where it is so.
     pub const CONFLICTED: &str = "Conflicted";
+    /// Traffic cannot bypass the policy's TLS and client authentication. Reported only if it does (False) or may (Unknown).
+    pub const ENFORCED: &str = "Enforced";
     /// Pods that are not as the policy says are replaced, where it wants that. Reported only where some are not.
     pub const REPLACED: &str = "Replaced";
     /// The configuration is written, the pods' rights are granted, and no sidecar refuses it.
     pub const READY: &str = "Ready";
 }
 
-/// The operator writes up to seven; others may add theirs.
+/// The operator writes up to eight; others may add theirs.
 const MAX_CONDITIONS: u32 = 16;
 
 /// What the operator last saw and did.
@@ -37,8 +39,8 @@ pub struct SidecarPolicyStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Accepted, ResolvedRefs, Programmed and Ready; Healthy and Replaced if they are False, and Conflicted if it is
-    /// True. Each has a message with the remedy.
+    /// Accepted, ResolvedRefs, Programmed and Ready; Healthy, Enforced and Replaced unless they are True, and Conflicted
+    /// if it is True. Each has a message with the remedy.
     #[schemars(
         length(max = MAX_CONDITIONS),
         extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"])

@@ -126,6 +126,8 @@ fn judged(metadata: &ObjectMeta, status: Option<&SidecarPolicyStatus>) -> Vec<(M
     }
     for (kind, is_matter, mark) in [
         (conditions::HEALTHY, "False", Mark::Bad),
+        (conditions::ENFORCED, "False", Mark::Bad),
+        (conditions::ENFORCED, "Unknown", Mark::Note),
         (conditions::REPLACED, "False", Mark::Note),
         (conditions::CONFLICTED, "True", Mark::Note),
     ] {
@@ -197,6 +199,14 @@ mod tests {
         assert!(found(&status(doubtful)).iter().all(|(mark, _)| *mark == Mark::Note));
         let halted = json!([condition("Ready", "True"), condition("Healthy", "False")]);
         assert_eq!(found(&status(halted)).len(), 1);
+    }
+
+    #[test]
+    fn reports_bypass_conditions() {
+        for (enforced, mark) in [("False", Mark::Bad), ("Unknown", Mark::Note)] {
+            let status = json!({"observedGeneration": 2, "conditions": [condition("Enforced", enforced)]});
+            assert_eq!(found(&status), [(mark, "Why: do this".to_owned())]);
+        }
     }
 
     #[test]

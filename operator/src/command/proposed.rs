@@ -25,8 +25,9 @@ use super::{
     templates,
 };
 use crate::{
+    controller::enforced::unprotected_ports,
     index::{Guarded, Key, NamespaceFact, Policies, PolicyFact},
-    inject::{self, Decision, cluster::Cluster, select, services::Services},
+    inject::{self, Decision, captured::BYPASSES_TLS, cluster::Cluster, select, services::Services},
     webhook::PolicySource,
 };
 
@@ -56,6 +57,7 @@ pub(super) async fn findings(
         };
         let mut problems = missing_services(policy, &owner, &services, client).await;
         problems.extend(unusable_addresses(policy).into_iter().map(|text| (Mark::Bad, text)));
+        problems.extend(unprotected_ports(&policy.spec).into_iter().map(|text| (Mark::Note, text)));
         if problems.iter().all(|(mark, _)| *mark != Mark::Bad) {
             findings.push(Finding::new(Mark::Good, format!("{title} is valid")));
         }
@@ -203,9 +205,10 @@ fn pods(
                 Decision::Deny { error } => (Mark::Bad, format!("refused: {error}"), Vec::new()),
             };
             findings.push(Finding::new(mark, format!("{title}: {text}")));
-            findings.extend(
-                warnings.into_iter().map(|text| Finding::new(Mark::Note, format!("{title}: {text}"))),
-            );
+            findings.extend(warnings.into_iter().map(|text| {
+                let mark = if text.ends_with(BYPASSES_TLS) { Mark::Bad } else { Mark::Note };
+                Finding::new(mark, format!("{title}: {text}"))
+            }));
         }
         findings.extend(
             super::offline::remarks(&document.value).into_iter().map(|remark| {
@@ -261,6 +264,26 @@ spec:
             let found = found(&policy).await;
             let [(Mark::Bad, text)] = &found[..] else { panic!("{found:?}") };
             assert!(text.contains("spec.http[0].sites[0].backends: "), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn reports_tls_bypasses() {
+        let listeners = "http: [{name: web, service: {name: web, port: 80}, \
+                         sites: [{name: main, backends: [{service: {name: web, port: 80}}], tls: {identity: {}}}]}]\n  \
+                         tcp: [{name: in, address: 0.0.0.0, port: 8443, tls: {identity: {accounts: [shop/a]}}, \
+                         backends: [{addresses: ['127.0.0.1:80']}]}]\n---\n";
+        let policy = format!("{}{listeners}", POLICY.split_once("http:").unwrap().0);
+        let client = deployment("app: client", "sidecar.io/inject: 'true'")
+            .replace("{name: app}", "{name: app, ports: [{containerPort: 80}]}");
+        let redirecting = policy.replace("spec:\n", "spec:\n  capture: Redirect\n");
+        let redirected = found(&[SERVICE, &redirecting, &client].concat()).await;
+        assert!(redirected.iter().all(|(mark, _)| *mark != Mark::Bad), "{redirected:?}");
+        let found = found(&[SERVICE, &policy, &client].concat()).await;
+        for (mark, part) in
+            [(Mark::Note, "own port 80 bypasses the mutual TLS"), (Mark::Bad, "web:80 is called directly")]
+        {
+            assert!(found.iter().any(|(other, text)| *other == mark && text.contains(part)), "{found:?}");
         }
     }
 

@@ -61,6 +61,8 @@ pub(super) struct ConditionUpdates {
     pub unhealthy: Option<ConditionUpdate>,
     /// Where listeners are left out since other policies of the pod come first.
     pub conflicted: Option<ConditionUpdate>,
+    /// Set if traffic bypasses the policy's TLS or authentication, or may do so.
+    pub enforced: Option<ConditionUpdate>,
     pub ready: ConditionUpdate,
 }
 
@@ -79,6 +81,7 @@ pub(super) fn conditions(
         (conditions::PROGRAMMED, Some(&updates.programmed)),
         (conditions::HEALTHY, updates.unhealthy.as_ref()),
         (conditions::CONFLICTED, updates.conflicted.as_ref()),
+        (conditions::ENFORCED, updates.enforced.as_ref()),
         (conditions::REPLACED, replaced),
         (conditions::READY, Some(&updates.ready)),
     ];
@@ -136,6 +139,7 @@ mod tests {
             programmed: good,
             conflicted: None,
             unhealthy: None,
+            enforced: None,
             ready,
         }
     }

@@ -12,7 +12,7 @@
 //! | sidecar.io | the status of both | patch | status |
 //! | (core) | configmaps | get list watch create patch delete | configuration; reading is granted on, by name |
 //! | (core) | endpoints | get list watch | granted on, where discovery.k8s.io/v1 is absent |
-//! | discovery.k8s.io | endpointslices | get list watch | granted on; the operator's own replicas |
+//! | discovery.k8s.io | endpointslices | get list watch | granted on; the operator's own replicas; named target ports of headless Services |
 //! | rbac.authorization.k8s.io | roles, rolebindings | get list watch create patch delete | rights of the pods |
 //! | (core) | pods, services, namespaces, nodes | get list watch | observe; pods and namespaces as metadata, and the addresses of injected pods |
 //! | (core) | resourcequotas, limitranges | get list watch | which CPU and memory a namespace lets a container have |
@@ -42,6 +42,7 @@ mod called_directly;
 mod canary;
 mod conditions;
 mod counts;
+pub(crate) mod enforced;
 mod evict;
 pub mod lease;
 mod live;

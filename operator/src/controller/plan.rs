@@ -17,6 +17,7 @@ use super::{
     called_directly::called_directly,
     conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates},
     counts,
+    enforced::report_bypasses,
     objects::Desired,
     programmed::{halted, programmed, unhealthy, without_identity},
     reports::Report,
@@ -175,6 +176,7 @@ fn plan_readable(
     {
         updates.ready = update;
     }
+    report_bypasses(&mut updates, &fact.key, &policy.spec, index, &context.settings.cluster_domain);
     Plan {
         remove: unneeded(&fact.key, &apply, index),
         apply,
@@ -317,6 +319,7 @@ fn accepted(
             programmed,
             conflicted: None,
             unhealthy: None,
+            enforced: None,
             ready,
         };
     };
@@ -332,6 +335,7 @@ fn accepted(
         programmed,
         conflicted: None,
         unhealthy: None,
+        enforced: None,
         ready: ConditionUpdate::new(ConditionStatus::False, "UnresolvedRefs", message),
     }
 }
@@ -357,6 +361,7 @@ pub(super) fn unused(fact: &PolicyFact, context: &PlanContext) -> Report {
         programmed: good("NoPods", waiting),
         conflicted: None,
         unhealthy: None,
+        enforced: None,
         ready: good("NoPods", waiting),
     };
     Report { updates, pods: PodCounts::default(), unasked: false }
@@ -388,6 +393,7 @@ fn refused(reason: &'static str, message: String, pods: PodCounts) -> Plan {
         ),
         conflicted: None,
         unhealthy: None,
+        enforced: None,
         ready: ConditionUpdate::new(
             ConditionStatus::False,
             "NotAccepted",

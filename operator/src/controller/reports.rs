@@ -70,6 +70,7 @@ pub(super) fn sum(reports: &BTreeMap<String, Report>) -> Option<Report> {
         programmed: worst(|updates| Some(&updates.programmed))?,
         unhealthy: worst(|updates| updates.unhealthy.as_ref()),
         conflicted: worst(|updates| updates.conflicted.as_ref()),
+        enforced: worst(|updates| updates.enforced.as_ref()),
         ready: worst(|updates| Some(&updates.ready))?,
     };
     let pods = reports.values().fold(PodCounts::default(), |sum, report| sum + report.pods);
@@ -89,6 +90,7 @@ mod tests {
             programmed: good,
             conflicted: None,
             unhealthy: None,
+            enforced: None,
             ready: update(ready),
         };
         Report { updates, pods: PodCounts { matched, ..PodCounts::default() }, unasked: false }

@@ -34,7 +34,8 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Conditions that are only set while something is wrong.
-const PASSING: [&str; 3] = [conditions::HEALTHY, conditions::CONFLICTED, conditions::REPLACED];
+const PASSING: [&str; 4] =
+    [conditions::HEALTHY, conditions::CONFLICTED, conditions::ENFORCED, conditions::REPLACED];
 
 /// Writes status and Events.
 pub(super) struct StatusWriter {

@@ -50,6 +50,7 @@ async fn a_replica_that_leads_again_knows_no_places_of_before() {
         programmed: waiting.clone(),
         conflicted: None,
         unhealthy: None,
+        enforced: None,
         ready: waiting,
     };
     reconciler.reports.lock().unwrap().keep(

@@ -12,7 +12,7 @@ use crds::{
 };
 
 use super::{Reason, Services};
-use crate::inject::services::{ServiceFact, TargetPorts};
+use crate::inject::services::{NoServices, ServiceFact, TargetPorts};
 
 /// Most ports of one name: each is a socket in every pod.
 const MOST_PORTS: usize = 64;
@@ -46,6 +46,27 @@ pub(super) struct Name<'a> {
     pub(super) has_sctp: bool,
     /// It is a Service from a manifest, which gets its cluster IP when it is applied.
     pub(super) awaits_cluster_ip: bool,
+}
+
+/// A captured name whose listener adds TLS.
+pub(crate) struct TlsName {
+    /// As in [`LeftOut::name`](super::LeftOut::name), without the port.
+    pub(crate) short: String,
+    /// As in [`CapturedPort::name`].
+    pub(crate) full: String,
+    /// Namespace and name, if it is a Service.
+    pub(crate) service: Option<(String, String)>,
+}
+
+/// Returns the names that pods must not call directly, because the policy adds TLS to their calls.
+pub(crate) fn tls_names(spec: &SidecarPolicySpec, namespace: &str, domain: &str) -> Vec<TlsName> {
+    let names = names(spec, namespace, &NoServices, domain).into_iter().filter(|name| name.uses_tls);
+    let convert = |name: Name<'_>| TlsName {
+        short: name.short,
+        full: name.aliases.into_iter().next().unwrap_or_default(),
+        service: name.service.map(|(name, owner)| (owner.to_owned(), name.to_owned())),
+    };
+    names.map(convert).collect()
 }
 
 fn uses_tls(spec: &SidecarPolicySpec, listener: &str) -> bool {
