@@ -8,3 +8,4 @@ mod cached;
 mod origin;
 mod sdk;
 mod signed;
+mod sigv4_oracle;

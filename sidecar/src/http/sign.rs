@@ -1,6 +1,7 @@
 //! Requests signed by the sidecar (AWS Signature Version 4), each with the keys of the site that it goes to.
 //!
-//! Only the host and what belongs to AWS is signed: all else may change on the way. A URL that carries a signature goes on as it came.
+//! The signature covers `Host`, `Content-Type` and the `x-amz-*` headers; proxies may change the others.
+//! A presigned URL is forwarded unchanged.
 
 use std::{
     borrow::Cow,
@@ -39,6 +40,12 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const SKEW: i64 = 60;
 
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
+const PAYLOAD_HEADER: &str = "x-amz-content-sha256";
+
+/// Services that follow the signing rules of S3. `s3tables` and `s3vectors` do not, despite their names.
+const S3_SERVICES: [&str; 4] = ["s3", "s3-object-lambda", "s3-outposts", "s3express"];
+/// VPC Lattice rejects every signed payload.
+const VPC_LATTICE: &str = "vpc-lattice-svcs";
 
 /// The sites of a listener whose requests are signed.
 #[derive(Debug, Default)]
@@ -105,10 +112,11 @@ impl Signer {
         request: &'a RequestHead,
         secure: bool,
     ) -> Result<Payload<'a>, BadRequest> {
-        let declared = request.fields.get("x-amz-content-sha256").and_then(|hash| str::from_utf8(hash).ok());
+        let declared = request.fields.get(PAYLOAD_HEADER).and_then(|hash| str::from_utf8(hash).ok());
         match declared {
             // The chunks have signatures that begin with the client's.
             Some(hash) if hash.starts_with("STREAMING-AWS4") => Err(BadRequest::SignedInChunks),
+            _ if self.settings.service == VPC_LATTICE => Ok(Payload::Known(UNSIGNED.into())),
             Some(hash) => Ok(Payload::Known(hash.into())),
             None if request.framing == Framing::None => Ok(Payload::Known(hash(&[]).into())),
             None if is_s3(&self.settings) && (secure || self.settings.unsigned_payload) => {
@@ -165,16 +173,20 @@ fn signature(
     let (method, host) = [request.method(), request.host_under(&edits)].map(String::from_utf8_lossy).into();
     let mut fields = Vec::new();
     request.each_field(edits, |field| {
-        let [name, value] = [field.name, field.value].map(|text| String::from_utf8_lossy(text).into_owned());
-        if name.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("x-amz-")) {
-            fields.push((name, value));
+        if is_signed_header(field.name, field.value) {
+            fields.push((String::from_utf8_lossy(field.name), canonical_value(field.value)));
         }
     });
-    let fields = fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let url = format!("https://{host}{}", target(edits.path.unwrap_or_else(|| request.path())));
+    // The client's payload header was removed, so this one was set by a route and is forwarded as it is.
+    let route_payload = fields.iter().find(|(name, _)| name.eq_ignore_ascii_case(PAYLOAD_HEADER));
+    let payload = route_payload.map_or(payload, |(_, value)| value);
+    let signing_settings = signing_settings(route_payload.is_none());
+    let fields = fields.iter().map(|(name, value)| (&**name, value.as_str()));
+    let target = canonical_target(edits.path.unwrap_or_else(|| request.path()), is_s3(settings));
+    let url = format!("https://{host}{target}");
     let identity = keys.clone().into();
     let params = v4::SigningParams::builder().identity(&identity).region(&settings.region);
-    let params = params.name(&settings.service).time(now).settings(style(settings)).build();
+    let params = params.name(&settings.service).time(now).settings(signing_settings).build();
     let params = params.map_err(|error| error.to_string())?.into();
     let body = SignableBody::Precomputed(payload.to_owned());
     let signable = SignableRequest::new(&method, url, fields.chain([("host", &*host)]), body);
@@ -187,19 +199,31 @@ fn signature(
     Ok(lines)
 }
 
-/// S3 takes paths as they are, once encoded; other services encode them again.
-fn style(settings: &AwsSigv4) -> SigningSettings {
-    let mut style = SigningSettings::default();
-    if is_s3(settings) {
-        style.percent_encoding_mode = PercentEncodingMode::Single;
-        style.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
-        style.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
+fn is_signed_header(name: &[u8], value: &[u8]) -> bool {
+    name.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"x-amz-"))
+        // Some proxies drop empty headers.
+        || name.eq_ignore_ascii_case(b"content-type") && !value.is_empty()
+}
+
+/// Collapses spaces and tabs. The library only collapses spaces.
+fn canonical_value(value: &[u8]) -> String {
+    String::from_utf8_lossy(value).split_ascii_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn signing_settings(add_payload_header: bool) -> SigningSettings {
+    let mut settings = SigningSettings::default();
+    // The library must not change the path that `canonical_target` returns.
+    settings.percent_encoding_mode = PercentEncodingMode::Single;
+    settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
+    if add_payload_header {
+        // S3, Glacier, OpenSearch Serverless and VPC Lattice require it, and the other services accept it.
+        settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
     }
-    style
+    settings
 }
 
 fn is_s3(settings: &AwsSigv4) -> bool {
-    settings.service.starts_with("s3")
+    S3_SERVICES.contains(&settings.service.as_str())
 }
 
 /// In hex, as it is signed.
@@ -207,16 +231,36 @@ pub(super) fn hash(body: &[u8]) -> String {
     hex::encode(Sha256::digest(body))
 }
 
-/// Path and query as the service reads them: what a client has left as it is may be encoded there.
-fn target(path: &[u8]) -> String {
-    let (path, query) = match memchr::memchr(b'?', path) {
-        Some(at) => (&path[..at], Some(&path[at + 1..])),
-        None => (path, None),
+/// Returns the canonical path, followed by the query in a form that the library can parse.
+///
+/// S3 decodes the path and encodes it again. Other services normalize the path and encode it without
+/// decoding it first, so `%2F` becomes `%252F`.
+fn canonical_target(target: &[u8], is_s3: bool) -> String {
+    let (path, query) = match memchr::memchr(b'?', target) {
+        Some(at) => (&target[..at], Some(&target[at + 1..])),
+        None => (target, None),
     };
-    let path: Vec<u8> = percent_decode(path).collect();
+    let path = if is_s3 { percent_decode(path).collect() } else { normalize_path(path) };
     let slash = if path.starts_with(b"/") { "" } else { "/" };
     let query = query.map(|query| format!("?{}", percent_encode(query, QUERY))).unwrap_or_default();
     format!("{slash}{}{query}", percent_encode(&path, PATH))
+}
+
+/// Removes empty and dot segments, and the leading slash. As in botocore, and unlike in the library,
+/// `/a/.` has no trailing slash afterwards.
+fn normalize_path(path: &[u8]) -> Vec<u8> {
+    let mut segments: Vec<&[u8]> = Vec::new();
+    for segment in path.split(|byte| *byte == b'/') {
+        match segment {
+            b"" | b"." => {}
+            b".." => _ = segments.pop(),
+            _ => segments.push(segment),
+        }
+    }
+    if path.ends_with(b"/") {
+        segments.push(b"");
+    }
+    segments.join(&b'/')
 }
 
 #[cfg(test)]
@@ -277,7 +321,21 @@ mod tests {
             ("/(%e4)?x=a+b&y=%20", "/%28%E4%29?x=a+b&y=%20"),
             ("?list-type=2", "/?list-type=2"),
         ] {
-            assert_eq!(target(sent.as_bytes()), signed, "{sent}");
+            assert_eq!(canonical_target(sent.as_bytes(), true), signed, "{sent}");
+        }
+    }
+
+    #[test]
+    fn other_services_encode_path_twice() {
+        for (sent, signed) in [
+            ("/logs-*,a:b@c", "/logs-%2A%2Ca%3Ab%40c"),
+            ("/a%2Fb%20c", "/a%252Fb%2520c"),
+            ("//a/./b/../c/", "/a/c/"),
+            ("/a/.", "/a"),
+            ("/../", "/"),
+            ("?a=b", "/?a=b"),
+        ] {
+            assert_eq!(canonical_target(sent.as_bytes(), false), signed, "{sent}");
         }
     }
 

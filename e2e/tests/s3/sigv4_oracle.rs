@@ -1,0 +1,66 @@
+//! Compares the sidecar's signatures with botocore's, over generated requests.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use e2e::{PythonServer, Sidecar, python};
+use serde_json::json;
+
+const SERVICES: [&str; 14] = [
+    "aoss",
+    "aps",
+    "bedrock",
+    "es",
+    "execute-api",
+    "glacier",
+    "lambda",
+    "s3",
+    "s3-object-lambda",
+    "s3-outposts",
+    "s3express",
+    "s3tables",
+    "s3vectors",
+    "vpc-lattice-svcs",
+];
+
+/// The same values are in `sigv4_oracle.py`.
+const CREDENTIALS: [(&str, &str); 4] = [
+    ("AWS_ACCESS_KEY_ID", "AKIDEXAMPLE"),
+    ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ("AWS_SESSION_TOKEN", "session/token+="),
+    ("AWS_EC2_METADATA_DISABLED", "true"),
+];
+
+#[test]
+fn signatures_match_botocore() -> Result<()> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/s3/sigv4_oracle.py");
+    let verifier = PythonServer::start(&script)?;
+    // Routes change what is signed, so some requests take one that does.
+    let filters = json!([
+        {"type": "URLRewrite", "urlRewrite": {"hostname": "rewritten.test"}},
+        {"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [
+            {"name": "X-Amz-Content-Sha256", "value": "UNSIGNED-PAYLOAD"}, {"name": "X-Amz-Meta-A", "value": "set"},
+        ]}},
+    ]);
+    let listeners = SERVICES.map(|service| (service, e2e::free_port()));
+    let http = listeners.map(|(service, port)| {
+        json!({
+            "name": service,
+            "port": port,
+            "sites": [{
+                "name": "main",
+                "backends": [{"addresses": [verifier.address]}],
+                "awsSigv4": {"region": "eu-west-1", "service": service},
+            }],
+            "routes": [
+                {"name": "edited", "matches": [{"headers": [{"name": "X-Edit", "value": "yes"}]}], "filters": filters},
+                {"name": "unchanged"},
+            ],
+        })
+    });
+    let sidecar = Sidecar::with_variables(&CREDENTIALS, |_| json!({"http": http}).to_string());
+    let arguments = listeners.map(|(service, port)| format!("{service}={port}"));
+    let output = python(&script, &arguments.each_ref().map(String::as_str))?;
+    ensure!(output.status.success(), "{}\n{}", String::from_utf8_lossy(&output.stderr), sidecar.log());
+    Ok(())
+}
