@@ -63,8 +63,14 @@ pub struct AwsCredentialsSettings {
     #[schemars(length(min = 20, max = 2048), regex(pattern = ROLE_PATTERN))]
     pub role_arn: Option<String>,
 
-    /// URL of the service that exchanges the pod's token for keys (STS), such as `https://sts.eu-central-1.amazonaws.com` or
-    /// that of a MinIO. By default `https://sts.amazonaws.com`.
+    /// Region of the application, such as `eu-central-1`. It selects the STS endpoint. In a pod, containers that set no region
+    /// get it as `AWS_REGION` and `AWS_DEFAULT_REGION`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64), regex(pattern = AWS_NAME_PATTERN))]
+    pub region: Option<String>,
+
+    /// URL of the service that exchanges the pod's token for keys (STS), such as a VPC endpoint or a MinIO. By default the
+    /// endpoint of `region` in the role's partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sts: Option<HttpUrl>,
 
@@ -81,7 +87,7 @@ pub struct AwsCredentialsSettings {
 
 impl Default for AwsCredentialsSettings {
     fn default() -> Self {
-        Self { role_arn: None, sts: None, session_policy: None, duration: default_duration() }
+        Self { role_arn: None, region: None, sts: None, session_policy: None, duration: default_duration() }
     }
 }
 

@@ -8,6 +8,7 @@ mod environment;
 pub(crate) mod http;
 pub(crate) mod keys;
 mod renewed;
+mod sts_endpoint;
 mod web_identity;
 
 pub(crate) use self::{environment::Environment, renewed::Renewed};

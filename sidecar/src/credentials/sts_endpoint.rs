@@ -1,0 +1,115 @@
+//! Selects the STS endpoint. A role can only be assumed in its own partition.
+
+use std::env;
+
+use crds::settings::AwsCredentialsSettings;
+
+/// Serves the partition `aws` only.
+const GLOBAL_ENDPOINT: &str = "https://sts.amazonaws.com";
+
+/// A group of AWS regions with its own accounts and domain.
+struct Partition {
+    name: &'static str,
+    region_prefix: &'static str,
+    default_region: &'static str,
+    domain: &'static str,
+}
+
+/// All partitions except `aws`.
+const PARTITIONS: [Partition; 7] = [
+    Partition::new("aws-cn", "cn-", "cn-northwest-1", "amazonaws.com.cn"),
+    Partition::new("aws-eusc", "eusc-", "eusc-de-east-1", "amazonaws.eu"),
+    Partition::new("aws-iso", "us-iso-", "us-iso-east-1", "c2s.ic.gov"),
+    Partition::new("aws-iso-b", "us-isob-", "us-isob-east-1", "sc2s.sgov.gov"),
+    Partition::new("aws-iso-e", "eu-isoe-", "eu-isoe-west-1", "cloud.adc-e.uk"),
+    Partition::new("aws-iso-f", "us-isof-", "us-isof-south-1", "csp.hci.ic.gov"),
+    Partition::new("aws-us-gov", "us-gov-", "us-gov-west-1", "amazonaws.com"),
+];
+
+impl Partition {
+    const fn new(
+        name: &'static str,
+        region_prefix: &'static str,
+        default_region: &'static str,
+        domain: &'static str,
+    ) -> Self {
+        Self { name, region_prefix, default_region, domain }
+    }
+}
+
+/// Returns the URL of STS: `sts`, or the endpoint of the configured region or of the environment's.
+pub(super) fn resolve(settings: &AwsCredentialsSettings) -> String {
+    if let Some(url) = &settings.sts {
+        return url.as_str().to_owned();
+    }
+    let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+    let region = settings.region.clone().or_else(|| variable("AWS_REGION"));
+    let region = region.or_else(|| variable("AWS_DEFAULT_REGION"));
+    let partition = settings.role_arn.as_ref().and_then(|arn| arn.split(':').nth(1));
+    endpoint(partition.unwrap_or("aws"), region.as_deref())
+}
+
+fn endpoint(partition_name: &str, region: Option<&str>) -> String {
+    let partition = PARTITIONS.iter().find(|partition| partition.name == partition_name);
+    let usable = region.filter(|region| partition_of(region) == Some(partition_name));
+    if let (Some(region), None) = (region, usable) {
+        tracing::warn!(
+            region,
+            partition = partition_name,
+            "the region is not in the role's partition; using the default STS endpoint. Correct awsCredentials.region, or set awsCredentials.sts"
+        );
+    }
+    match (partition, usable) {
+        (Some(Partition { default_region, domain, .. }), _) => {
+            format!("https://sts.{}.{domain}", usable.unwrap_or(default_region))
+        }
+        (None, Some(region)) => format!("https://sts.{region}.amazonaws.com"),
+        (None, None) => GLOBAL_ENDPOINT.to_owned(),
+    }
+}
+
+/// Returns `None` for names that are not AWS regions, such as `auto` or `aws-global`.
+fn partition_of(region: &str) -> Option<&'static str> {
+    let (area, number) = region.rsplit_once('-')?;
+    let is_region = area.contains('-')
+        && area.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-')
+        && number.parse::<u8>().is_ok();
+    let partition = PARTITIONS.iter().find(|partition| region.starts_with(partition.region_prefix));
+    is_region.then(|| partition.map_or("aws", |partition| partition.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_sdk_sts::config::endpoint::{DefaultResolver, Params, ResolveEndpoint};
+
+    use super::*;
+
+    async fn sdk_endpoint(region: &str) -> String {
+        let params = Params::builder().region(region).build().unwrap();
+        DefaultResolver::new().resolve_endpoint(&params).await.unwrap().url().to_owned()
+    }
+
+    #[tokio::test]
+    async fn endpoints_match_sdk() {
+        for Partition { name, default_region, .. } in PARTITIONS {
+            assert_eq!(endpoint(name, None), sdk_endpoint(default_region).await);
+        }
+        for (partition, region) in [
+            ("aws", "eu-central-1"),
+            ("aws", "us-east-1"),
+            ("aws-cn", "cn-north-1"),
+            ("aws-us-gov", "us-gov-east-1"),
+            ("aws-iso", "us-iso-west-1"),
+        ] {
+            assert_eq!(endpoint(partition, Some(region)), sdk_endpoint(region).await);
+        }
+    }
+
+    #[test]
+    fn ignores_region_outside_partition() {
+        for region in [None, Some("cn-north-1"), Some("us-gov-west-1"), Some("auto"), Some("a.test/b-c-1")] {
+            assert_eq!(endpoint("aws", region), GLOBAL_ENDPOINT, "{region:?}");
+        }
+        assert_eq!(endpoint("aws-cn", Some("us-east-1")), "https://sts.cn-northwest-1.amazonaws.com.cn");
+    }
+}
