@@ -58,7 +58,7 @@ test-s3: ## Run S3 clients through the sidecar against MinIO, which is built onc
 
 .PHONY: test-protocols
 test-protocols: ## Run WebSocket, gRPC and ACME clients and a browser with the sidecar, and count what a request costs
-	.ci/package chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl
+	.ci/package chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
 	$(CARGO) build --workspace --bins
 	e2e/bench/instructions --limits "$${CARGO_TARGET_DIR:-target}/$$(rustc -vV | sed -n 's/^host: //p')/debug/sidecar"
 	$(CARGO) test --workspace --test protocols

@@ -1,6 +1,10 @@
 //! A request of the sidecar's own to a server elsewhere: look up -> connect -> send -> read the response, all within one limit
 //! of time and one of bytes. Runs on the control runtime; no request of a client waits for it.
 
+mod bypass;
+mod proxy;
+mod proxy_env;
+
 use std::{fmt, io, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -12,6 +16,10 @@ use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+pub(crate) use self::{
+    proxy::Proxy,
+    proxy_env::{configured_proxy, select_proxy},
+};
 use crate::{
     dns::{Lookup, LookupError},
     net::{
@@ -28,6 +36,8 @@ pub struct Remote {
     url: HttpUrl,
     tls: Option<Arc<Client>>,
     dns: Arc<dyn Lookup>,
+    /// Whether `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply.
+    uses_proxy: bool,
 }
 
 /// What is asked of it.
@@ -76,7 +86,13 @@ pub fn cause(error: &hyper::Error) -> String {
 impl Remote {
     /// `tls` is for https URLs.
     pub fn new(url: HttpUrl, tls: Option<Arc<Client>>, dns: Arc<dyn Lookup>) -> Self {
-        Self { url, tls, dns }
+        Self { url, tls, dns, uses_proxy: false }
+    }
+
+    /// Sends requests through the forward proxy that the environment selects for the URL, if any.
+    #[must_use]
+    pub fn with_proxy(self) -> Self {
+        Self { uses_proxy: true, ..self }
     }
 
     /// For messages: without what may be secret.
@@ -103,23 +119,31 @@ impl Remote {
     ) -> Result<Response<Bytes>, RemoteError> {
         let (start, limit) = (Instant::now(), spec.limit);
         let late = |_| RemoteError::Connect(io::ErrorKind::TimedOut.into());
-        let stream = timeout(limit, self.connect(limit)).await.map_err(late)??;
+        let (stream, forwarder) = timeout(limit, self.connect(limit)).await.map_err(late)??;
         let rest = limit.saturating_sub(start.elapsed());
-        timeout(rest, self.exchange(stream, spec, wanted)).await.map_err(|_| RemoteError::TimedOut(limit))?
+        timeout(rest, self.exchange(stream, forwarder, spec, wanted))
+            .await
+            .map_err(|_| RemoteError::TimedOut(limit))?
     }
 
+    /// `forwarder` is the proxy at the other end of `stream`, if that reads the request.
     async fn exchange(
         &self,
         stream: Stream,
+        forwarder: Option<&Proxy>,
         spec: RequestSpec,
         wanted: fn(StatusCode) -> bool,
     ) -> Result<Response<Bytes>, RemoteError> {
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(RemoteError::Http)?;
         let _driver = AbortOnDropHandle::new(tokio::spawn(connection));
-        let mut request = Request::builder().method(&spec.method).uri(self.url.path());
+        let target = if forwarder.is_some() { self.url.as_str() } else { self.url.path() };
+        let mut request = Request::builder().method(&spec.method).uri(target);
         if let Some(headers) = request.headers_mut() {
             *headers = spec.headers;
+            if let Some(proxy) = forwarder {
+                proxy.authorize(headers);
+            }
             headers.insert(
                 header::HOST,
                 HeaderValue::from_str(self.url.authority()).map_err(http::Error::from)?,
@@ -134,6 +158,9 @@ impl Remote {
         }
         let request = request.body(Full::new(spec.body))?;
         let response = sender.send_request(request).await.map_err(RemoteError::Http)?;
+        if let Some(proxy) = forwarder {
+            proxy.check_authorized(response.status()).map_err(RemoteError::Connect)?;
+        }
         if !wanted(response.status()) {
             let retry_after = response.headers().get(header::RETRY_AFTER).and_then(retry_after);
             return Err(RemoteError::Status { status: response.status(), retry_after });
@@ -149,7 +176,30 @@ impl Remote {
         Ok(Response::from_parts(head, body.to_bytes()))
     }
 
-    async fn connect(&self, limit: Duration) -> Result<Stream, RemoteError> {
+    /// Returns the connection, and the proxy that forwards its requests if they are not tunneled.
+    async fn connect(&self, limit: Duration) -> Result<(Stream, Option<&'static Proxy>), RemoteError> {
+        let Self { url, dns, .. } = self;
+        let proxy = match self.uses_proxy {
+            true => select_proxy(url.is_secure(), url.host(), url.port(), &**dns).await,
+            false => Ok(None),
+        };
+        let Some(proxy) = proxy.map_err(RemoteError::Connect)? else {
+            return Ok((self.connect_directly(limit).await?, None));
+        };
+        // A silent proxy must time out before the whole request does, so that the error names it.
+        let limit = limit.mul_f32(0.9);
+        let connected = match self.tls.as_ref().filter(|_| url.is_secure()) {
+            Some(client) => {
+                let peer = Peer::for_host(Arc::clone(client), url.host());
+                let tunnel = proxy.tunnel(url.host(), url.port(), &peer, &[b"http/1.1"], &**dns, limit);
+                tunnel.await.map(|stream| (stream, None))
+            }
+            None => proxy.connect(&**dns, limit).await.map(|stream| (stream, Some(proxy))),
+        };
+        connected.map_err(RemoteError::Connect)
+    }
+
+    async fn connect_directly(&self, limit: Duration) -> Result<Stream, RemoteError> {
         let host = self.url.host();
         let addresses: Vec<IpAddr> = match host.parse() {
             Ok(address) => vec![address],

@@ -9,7 +9,7 @@ use serde::{
 };
 use serde_json::json;
 
-use super::Rollout;
+use super::{ForwardProxy, Rollout};
 use crate::units::{Duration, Quantity, UnitError};
 
 /// Volumes of the pod that the sidecar may mount too.
@@ -75,6 +75,11 @@ pub struct Injection {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local_metrics: bool,
 
+    /// Forward proxy for the sidecar's requests to STS, cache stores and token issuers. Backends and the API server are never
+    /// proxied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<ForwardProxy>,
+
     /// Volumes of the pod that the sidecar mounts too, for Unix sockets that it shares with the application. A pod without such
     /// a volume is refused.
     #[schemars(
@@ -98,6 +103,7 @@ impl Default for Injection {
             on_missed: OnDifference::Ignore,
             watch_own_pod: false,
             local_metrics: false,
+            proxy: None,
             volume_mounts: Vec::new(),
         }
     }

@@ -15,6 +15,7 @@ mod kv;
 mod listeners;
 mod login;
 mod observe;
+mod proxy;
 mod replacement;
 mod rollout;
 mod routes;
@@ -44,6 +45,7 @@ pub use login::{
     PasswordsSource,
 };
 pub use observe::{HeadersSecret, TraceHeaders, TracingSpec};
+pub use proxy::{ForwardProxy, ProxyUrlSecret};
 pub use replacement::{Controller, Replacement, ReplacementState};
 pub use rollout::{Proceed, Rollout, RolloutPhase, RolloutStatus};
 pub use routes::{mirrored_service, service as routed_service};

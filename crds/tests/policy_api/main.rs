@@ -9,6 +9,7 @@ mod kv;
 mod l4;
 mod mistakes;
 mod names;
+mod proxy;
 mod retries_and_http2;
 mod routes;
 

@@ -5,6 +5,7 @@
 mod acme;
 mod authority;
 mod browser;
+mod forward_proxy;
 mod grpc;
 mod h2spec;
 mod login;

@@ -68,7 +68,7 @@ impl Transport {
     }
 
     async fn send(&self, url: HttpUrl, spec: RequestSpec) -> Result<Response<Bytes>, Error> {
-        let remote = Remote::new(url, Some(Arc::clone(&self.tls)), Arc::clone(&self.dns));
+        let remote = Remote::new(url, Some(Arc::clone(&self.tls)), Arc::clone(&self.dns)).with_proxy();
         let response = remote.send(spec).await.map_err(|error| Error::Other(error.into()))?;
         let (status, headers) = (response.status(), response.headers());
         let retry_after = headers.get(header::RETRY_AFTER).and_then(crate::remote::retry_after);

@@ -38,15 +38,16 @@ pub(super) fn client(settings: &Cache, keys: &Keys) -> Client {
     Client::from_conf(config)
 }
 
-/// A client of another S3 service, with the credentials of the AWS environment.
+/// A client of one of the sidecar's listeners, with the credentials of the AWS environment. It uses no proxy.
 pub(crate) fn client_of_environment(endpoint: &str, region: &str) -> Client {
-    let (region, http) = (Region::new(region.to_owned()), http::client(Trust::Credentials(None)));
+    let region = Region::new(region.to_owned());
+    let environment = Environment::new(region.clone(), http::client(Trust::Credentials(None)));
     let config = Config::builder()
         .endpoint_url(endpoint)
         .force_path_style(true)
-        .credentials_provider(SharedCredentialsProvider::new(Environment::new(region.clone(), http.clone())))
+        .credentials_provider(SharedCredentialsProvider::new(environment))
         .region(region)
-        .http_client(http)
+        .http_client(http::direct_client(Trust::Credentials(None)))
         .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
         .response_checksum_validation(ResponseChecksumValidation::WhenRequired)
         .build();

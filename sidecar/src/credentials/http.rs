@@ -6,6 +6,7 @@ use std::{
     error::Error,
     fmt, io,
     net::IpAddr,
+    pin::Pin,
     sync::{Arc, Mutex, OnceLock, PoisonError},
     task::{Context, Poll},
     time::Duration,
@@ -24,7 +25,8 @@ use aws_smithy_runtime_api::client::{
 };
 use crds::{config::Protocol, units::Address};
 use futures::future::BoxFuture;
-use http::{Uri, uri::Scheme};
+use http::{Request, Response, Uri, uri::Scheme};
+use hyper::body::Incoming;
 use hyper_util::{
     client::legacy::{
         self, Client,
@@ -32,7 +34,10 @@ use hyper_util::{
     },
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Instant, timeout, timeout_at},
+};
 
 use crate::{
     dns::{Lookup, SystemDns},
@@ -40,6 +45,7 @@ use crate::{
         self, Stream, Target,
         tls::{self, Peer},
     },
+    remote::{configured_proxy, select_proxy},
 };
 
 /// Servers keep idle connections for longer.
@@ -72,6 +78,8 @@ struct Limits {
 /// What it takes to connect to a server.
 struct Servers {
     trust: Trust,
+    /// Whether `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply.
+    uses_proxy: bool,
     /// Made when the first server is connected over TLS.
     tls: OnceLock<Result<Arc<tls::Client>, String>>,
     /// By host, with the sessions that can be resumed.
@@ -84,15 +92,43 @@ struct Servers {
 struct Sockets {
     servers: Arc<Servers>,
     limit: Duration,
+    via_proxy: bool,
 }
 
+/// A pooled connection.
+struct ServerConnection {
+    stream: Stream,
+    /// The other end is a proxy that reads the requests, so they need absolute URLs.
+    is_forwarded: bool,
+}
+
+#[derive(Clone)]
 struct Connector {
-    client: Client<Sockets, SdkBody>,
+    direct: Client<Sockets, SdkBody>,
+    /// A separate pool, so that the proxy's credentials are never sent over a direct connection.
+    proxied: Client<Sockets, SdkBody>,
+    servers: Arc<Servers>,
     first_byte: Option<Duration>,
 }
 
+/// Returns a client that honors `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
 pub(crate) fn client(trust: Trust) -> SharedHttpClient {
-    let servers = Servers { trust, tls: OnceLock::new(), peers: Mutex::default(), dns: SystemDns::default() };
+    new_client(trust, true)
+}
+
+/// Returns a client that never uses a proxy.
+pub(crate) fn direct_client(trust: Trust) -> SharedHttpClient {
+    new_client(trust, false)
+}
+
+fn new_client(trust: Trust, uses_proxy: bool) -> SharedHttpClient {
+    let servers = Servers {
+        trust,
+        uses_proxy,
+        tls: OnceLock::new(),
+        peers: Mutex::default(),
+        dns: SystemDns::default(),
+    };
     SharedHttpClient::new(Http { servers: Arc::new(servers), connectors: Mutex::default() })
 }
 
@@ -102,12 +138,18 @@ impl HttpClient for Http {
         let mut connectors = self.connectors.lock().unwrap_or_else(PoisonError::into_inner);
         let connector = connectors.entry(limits).or_insert_with(|| {
             let limit = limits.connect.unwrap_or(CONNECT);
-            let sockets = Sockets { servers: Arc::clone(&self.servers), limit };
-            let client = Client::builder(TokioExecutor::new())
-                .pool_timer(TokioTimer::new())
-                .pool_idle_timeout(IDLE)
-                .build(sockets);
-            SharedHttpConnector::new(Connector { client, first_byte: limits.first_byte })
+            let pool = |via_proxy| {
+                Client::builder(TokioExecutor::new())
+                    .pool_timer(TokioTimer::new())
+                    .pool_idle_timeout(IDLE)
+                    .build(Sockets { servers: Arc::clone(&self.servers), limit, via_proxy })
+            };
+            SharedHttpConnector::new(Connector {
+                direct: pool(false),
+                proxied: pool(true),
+                servers: Arc::clone(&self.servers),
+                first_byte: limits.first_byte,
+            })
         });
         connector.clone()
     }
@@ -123,7 +165,7 @@ impl HttpConnector for Connector {
         if let Some(capture) = request.extensions().get::<CaptureSmithyConnection>() {
             capture.set_connection_retriever(move || Some(metadata(captured.clone())));
         }
-        let (response, limit) = (self.client.request(request), self.first_byte);
+        let (response, limit) = (self.clone().send(request), self.first_byte);
         HttpConnectorFuture::new(async move {
             let response = match limit {
                 Some(limit) => {
@@ -131,10 +173,38 @@ impl HttpConnector for Connector {
                 }
                 None => response.await,
             };
-            let response = response.map_err(failure)?.map(SdkBody::from_body_1_x);
+            let response = response?.map(SdkBody::from_body_1_x);
             HttpResponse::try_from(response).map_err(|error| ConnectorError::other(error.into(), None))
         })
     }
+}
+
+impl Connector {
+    async fn send(self, mut request: Request<SdkBody>) -> Result<Response<Incoming>, ConnectorError> {
+        let io_error = |error: io::Error| ConnectorError::io(error.into());
+        let (secure, host, port) = origin(request.uri());
+        let proxy = match self.servers.uses_proxy {
+            true => select_proxy(secure, host, port, &self.servers.dns).await.map_err(io_error)?,
+            false => None,
+        };
+        match proxy {
+            None => self.direct.request(request).await.map_err(failure),
+            Some(_) if secure => self.proxied.request(request).await.map_err(failure),
+            Some(proxy) => {
+                proxy.authorize(request.headers_mut());
+                let response = self.proxied.request(request).await.map_err(failure)?;
+                proxy.check_authorized(response.status()).map_err(io_error)?;
+                Ok(response)
+            }
+        }
+    }
+}
+
+/// Returns whether the URL uses TLS, its host without brackets, and its port.
+fn origin(url: &Uri) -> (bool, &str, u16) {
+    let secure = url.scheme() == Some(&Scheme::HTTPS);
+    let port = url.port_u16().unwrap_or(if secure { 443 } else { 80 });
+    (secure, url.host().unwrap_or_default().trim_matches(['[', ']']), port)
 }
 
 /// Lets the SDK give up a connection on which a server has failed.
@@ -159,7 +229,7 @@ fn failure(error: legacy::Error) -> ConnectorError {
 }
 
 impl tower::Service<Uri> for Sockets {
-    type Response = TokioIo<Stream>;
+    type Response = TokioIo<ServerConnection>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -168,24 +238,72 @@ impl tower::Service<Uri> for Sockets {
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
-        let Self { servers, limit } = self.clone();
-        Box::pin(async move { servers.connect(&server, limit).await.map(TokioIo::new) })
+        let Self { servers, limit, via_proxy } = self.clone();
+        Box::pin(async move { servers.connect(&server, via_proxy, limit).await.map(TokioIo::new) })
     }
 }
 
-impl Connection for Stream {
+impl Connection for ServerConnection {
     fn connected(&self) -> Connected {
-        let connected = Connected::new();
-        if self.alpn() == Some(b"h2") { connected.negotiated_h2() } else { connected }
+        let connected = Connected::new().proxy(self.is_forwarded);
+        if self.stream.alpn() == Some(b"h2") { connected.negotiated_h2() } else { connected }
+    }
+}
+
+impl AsyncRead for ServerConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for ServerConnection {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 
 impl Servers {
-    async fn connect(&self, server: &Uri, limit: Duration) -> io::Result<Stream> {
+    async fn connect(&self, server: &Uri, via_proxy: bool, limit: Duration) -> io::Result<ServerConnection> {
+        let (secure, host, port) = origin(server);
+        let proxy = via_proxy.then(|| configured_proxy(secure)).flatten();
+        let stream = match proxy {
+            None => self.connect_directly(server, limit).await?,
+            Some(proxy) if secure => {
+                let alpn = net::offered(Some(Protocol::Auto));
+                proxy.tunnel(host, port, &*self.peer(host)?, alpn, &self.dns, limit).await?
+            }
+            Some(proxy) => proxy.connect(&self.dns, limit).await?,
+        };
+        Ok(ServerConnection { stream, is_forwarded: proxy.is_some() && !secure })
+    }
+
+    async fn connect_directly(&self, server: &Uri, limit: Duration) -> io::Result<Stream> {
         let end = Instant::now() + limit;
-        let secure = server.scheme() == Some(&Scheme::HTTPS);
-        let port = server.port_u16().unwrap_or(if secure { 443 } else { 80 });
-        let host = server.host().unwrap_or_default().trim_matches(['[', ']']);
+        let (secure, host, port) = origin(server);
         let found = timeout_at(end, self.addresses(host)).await;
         let found = found.map_err(|_| {
             io::Error::new(io::ErrorKind::TimedOut, format!("DNS does not respond for {host}"))
@@ -194,7 +312,7 @@ impl Servers {
         let Some((first, others)) = addresses.split_first() else {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("the name {host} has no address")));
         };
-        let peer = if secure { Some(self.peer(host, first)?) } else { None };
+        let peer = if secure { Some(self.peer(host)?) } else { None };
         let target = Target { others, ..Target::new(first, peer.as_deref()) };
         net::connect(
             target,
@@ -215,7 +333,7 @@ impl Servers {
         })
     }
 
-    fn peer(&self, host: &str, address: &Address) -> io::Result<Arc<Peer>> {
+    fn peer(&self, host: &str) -> io::Result<Arc<Peer>> {
         let client = self.tls.get_or_init(|| {
             let client = match &self.trust {
                 Trust::Store(file) => tls::Client::believing(file.as_deref(), file.is_none()),
@@ -227,7 +345,7 @@ impl Servers {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         let peer = peers
             .entry(host.to_owned())
-            .or_insert_with(|| Arc::new(Peer::new(Arc::clone(client), address, Some(host))));
+            .or_insert_with(|| Arc::new(Peer::for_host(Arc::clone(client), host)));
         Ok(Arc::clone(peer))
     }
 }

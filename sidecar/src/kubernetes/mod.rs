@@ -43,7 +43,7 @@ pub enum ClusterError {
     #[error("the API client cannot be made ({0})")]
     Client(#[from] kube::Error),
     #[error(
-        "the API server is to be asked through a proxy, which the sidecar cannot do; remove proxy-url from the kubeconfig, and the variable HTTPS_PROXY"
+        "the API server is to be asked through a proxy, which the sidecar cannot do; remove proxy-url from the kubeconfig"
     )]
     Proxy,
     #[error("tls-server-name of the kubeconfig is {0:?}, which is no name of a server; correct it")]
@@ -91,9 +91,17 @@ async fn connect() -> Result<Client, ClusterError> {
         Config::incluster().map_err(ClusterError::InCluster)?
     } else {
         let options = KubeConfigOptions::default();
-        Config::from_kubeconfig(&options).await.map_err(ClusterError::NoKubeconfig)?
+        let mut config = Config::from_kubeconfig(&options).await.map_err(ClusterError::NoKubeconfig)?;
+        config.proxy_url.take_if(|url| is_from_environment(url));
+        config
     };
     client::connect(config)
+}
+
+/// Returns `true` if kube took this proxy from `HTTPS_PROXY`, which does not apply to the API server.
+fn is_from_environment(proxy: &http::Uri) -> bool {
+    let mut values = ["HTTPS_PROXY", "https_proxy"].into_iter().filter_map(|name| std::env::var(name).ok());
+    values.any(|value| value.parse::<http::Uri>().is_ok_and(|url| url == *proxy))
 }
 
 /// What a follower has seen.

@@ -212,13 +212,18 @@ impl Peer {
         Self { client, name, sessions: Arc::new(ClientSessionMemoryCache::new(SESSIONS)) }
     }
 
+    /// Like [`Self::new`], for a server whose address is not known.
+    pub fn for_host(client: Arc<Client>, host: &str) -> Self {
+        Self::new(client, &Address::from((IpAddr::from([0; 4]), 0)), Some(host))
+    }
+
     pub fn client(&self) -> &Arc<Client> {
         &self.client
     }
 
     /// Makes the handshake, which takes as long as the backend does: callers set the limit. `foreign`: for another protocol than
     /// the backend's own, which begins TLS as any server does.
-    pub(in crate::net) async fn handshake(
+    pub(crate) async fn handshake(
         &self,
         mut socket: Socket,
         alpn: &[&[u8]],

@@ -68,7 +68,9 @@ impl KeySets {
             (Some(path), _) => {
                 Source::of_file(path, refresh, wake).map_err(|problem| problem.below("file"))?
             }
-            (None, Some(url)) => Source::at(self.remote(url.clone(), settings.tls.as_ref())?, refresh, wake),
+            (None, Some(url)) => {
+                Source::at(self.remote(url.clone(), settings.tls.as_ref())?.with_proxy(), refresh, wake)
+            }
             (None, None) => return Err(Problem::new("no source of the keys is given", "write file or url")),
         };
         self.0.wake.notify_one();

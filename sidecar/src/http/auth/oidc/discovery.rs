@@ -88,7 +88,8 @@ pub(super) async fn discover(
         .parse()
         .map_err(|_| unusable(format!("{DOCUMENT} cannot be added to it")))?;
     let remote = |url: HttpUrl| {
-        sets.remote(url, settings.tls.as_ref()).map_err(|problem| unusable(problem.to_string()))
+        let remote = sets.remote(url, settings.tls.as_ref()).map(Remote::with_proxy);
+        remote.map_err(|problem| unusable(problem.to_string()))
     };
     let spec = RequestSpec {
         method: Method::GET,
