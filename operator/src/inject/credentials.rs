@@ -8,13 +8,19 @@ use crds::{
 use serde_json::{Value, json};
 
 use super::{
-    InjectError,
+    InjectError, aws_region,
     patch::{PatchOperation, append},
     pod::{Pod, name},
 };
 
 /// What SDKs use before the keys that the sidecar gives.
 const PREFERRED: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"];
+
+/// The SDKs for Go and JavaScript read only the first, and boto3 only the second.
+const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+
+/// Variables that select a configuration file, whose region [`REGION_VARIABLES`] would override.
+const PROFILE_VARIABLES: [&str; 2] = ["AWS_PROFILE", "AWS_CONFIG_FILE"];
 
 pub(super) fn volume() -> Value {
     json!({"name": volumes::CREDENTIALS, "emptyDir": {"medium": "Memory", "sizeLimit": volumes::CREDENTIALS_SIZE}})
@@ -40,28 +46,72 @@ pub(super) fn check(pod: &Pod<'_>, policy: &SidecarPolicy) -> Result<(), InjectE
 
 /// The variables, for every container of the user's that has none of the kind. The paths hold for the pod as it is, so before a container is
 /// added.
-pub(super) fn patch(pod: &Pod<'_>) -> Vec<PatchOperation> {
-    let has_own = |container| variable_names(container).any(|name| name.starts_with("AWS_CONTAINER_"));
-    let containers = pod.own_containers().filter(|(_, container)| !has_own(container));
-    containers.flat_map(|(path, container)| append(&path, container, "env", variables().to_vec())).collect()
+pub(super) fn patch(pod: &Pod<'_>, policy: &SidecarPolicy) -> Vec<PatchOperation> {
+    let region = aws_region::for_policy(&policy.spec);
+    let patch_container = |(path, container): (String, &Value)| {
+        let region = region.filter(|_| !sets_region(container) && !may_import_region(container));
+        let region = region.map(|region| REGION_VARIABLES.map(|name| json!({"name": name, "value": region})));
+        // `injected_indices` recognizes the region by its position between these two.
+        let [url, authorization] = variables();
+        let added = [url].into_iter().chain(region.into_iter().flatten()).chain([authorization]);
+        append(&path, container, "env", added.collect())
+    };
+    pod.own_containers().filter(|(_, container)| !has_endpoint(container)).flat_map(patch_container).collect()
 }
 
-/// Containers that will use other keys, and why.
-pub(super) fn warnings(pod: &Pod<'_>) -> Vec<String> {
+/// Reports containers that will use other keys, or that do not get the region.
+pub(super) fn warnings(pod: &Pod<'_>, policy: &SidecarPolicy) -> Vec<String> {
+    let region = aws_region::for_policy(&policy.spec);
     let warning = |(_, container): (String, &Value)| {
-        let other =
-            PREFERRED.into_iter().find(|other| variable_names(container).any(|name| name == *other))?;
         let name = name(container);
-        Some(format!(
-            "container {name} has {other}, which AWS SDKs use in place of the policy's awsCredentials"
-        ))
+        let other = PREFERRED.into_iter().find(|other| variable_names(container).any(|name| name == *other));
+        if let Some(other) = other {
+            return Some(format!(
+                "container {name} has {other}, which AWS SDKs use in place of the policy's awsCredentials"
+            ));
+        }
+        let is_skipped = may_import_region(container) && !sets_region(container) && !has_endpoint(container);
+        region.filter(|_| is_skipped).map(|region| {
+            format!("container {name} does not get AWS_REGION={region}, which could override its envFrom; set it in env")
+        })
     };
     pod.own_containers().filter_map(warning).collect()
 }
 
-/// Whether an earlier pass has added a variable.
-pub(super) fn is_ours(variable: &Value) -> bool {
-    variables().contains(variable)
+/// Returns the indices of the variables that [`patch`] added to a container's `env`.
+pub(super) fn injected_indices(env: &[Value]) -> Vec<usize> {
+    let [url, authorization] = variables();
+    let mut indices = Vec::new();
+    for (index, variable) in env.iter().enumerate() {
+        if *variable == url || *variable == authorization {
+            indices.push(index);
+        }
+        if let [first, region, default_region, last, ..] = &env[index..]
+            && (first, last) == (&url, &authorization)
+            && [name(region), name(default_region)] == REGION_VARIABLES
+        {
+            indices.extend([index + 1, index + 2]);
+        }
+    }
+    indices
+}
+
+fn has_endpoint(container: &Value) -> bool {
+    variable_names(container).any(|name| name.starts_with("AWS_CONTAINER_"))
+}
+
+fn sets_region(container: &Value) -> bool {
+    variable_names(container)
+        .any(|name| REGION_VARIABLES.contains(&name) || PROFILE_VARIABLES.contains(&name))
+}
+
+/// Returns `true` if `envFrom` may set a region. The webhook cannot read it, and `env` takes precedence.
+fn may_import_region(container: &Value) -> bool {
+    let mut sources = container.get("envFrom").and_then(Value::as_array).into_iter().flatten();
+    sources.any(|source| {
+        let prefix = source.get("prefix").and_then(Value::as_str).unwrap_or_default();
+        REGION_VARIABLES.iter().any(|name| name.starts_with(prefix))
+    })
 }
 
 fn variable_names(container: &Value) -> impl Iterator<Item = &str> {

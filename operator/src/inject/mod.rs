@@ -5,6 +5,7 @@
 //! injecting once: what a former pass recorded is kept, and only what has gone since is added.
 
 pub mod allowed;
+mod aws_region;
 pub mod bounds;
 pub(crate) mod captured;
 mod clash;
@@ -20,6 +21,7 @@ mod patch;
 mod placement;
 mod pod;
 pub mod pod_shape;
+mod proxy;
 pub mod quota;
 mod record;
 mod resources;
@@ -296,7 +298,7 @@ fn opted_in(
         );
     }
     if shape.gives_credentials {
-        warnings.extend(credentials::warnings(pod));
+        warnings.extend(credentials::warnings(pod, &policy));
     }
     let captured = captured(&policy, shape.placement);
     warnings.extend(captured.warnings.iter().cloned());
@@ -348,7 +350,7 @@ fn whole(
     patch.extend(patch::volumes(pod, &shape.volumes, |_| true));
     patch.extend(patch::mounts(pod, &shape.shared()));
     if shape.gives_credentials {
-        patch.extend(credentials::patch(pod));
+        patch.extend(credentials::patch(pod, policy));
     }
     patch.extend(captured.patch(pod));
     shape.capture(captured);
@@ -382,7 +384,7 @@ fn complete(
     shared.retain(|(volume, _)| pod::mounts(sidecar, volume));
     patch.extend(patch::mounts(pod, &shared));
     if shape.gives_credentials && pod::mounts(sidecar, volumes::CREDENTIALS) {
-        patch.extend(credentials::patch(pod));
+        patch.extend(credentials::patch(pod, policy));
     }
     let amended = captured.amend(pod);
     if !amended.is_empty() {

@@ -23,6 +23,7 @@ use super::{
     overrides::Overrides,
     placement::{Placement, USER, placement, user},
     pod_shape::PodShape,
+    proxy,
     resources::Amounts,
     rollout,
 };
@@ -52,6 +53,8 @@ pub(super) struct Shape {
     pub(super) files_at: Option<String>,
     /// They get keys of AWS from the sidecar.
     pub(super) gives_credentials: bool,
+    /// `awsCredentials.region`. An inferred region is not hashed, so that an upgrade outdates no pod.
+    aws_region: Option<String>,
     /// What the policy captures, whatever of it a pod can have.
     names: Vec<String>,
 }
@@ -168,6 +171,11 @@ impl Shape {
         {
             variables.push(json!({"name": "SIDECAR_LOCAL_METRICS", "value": "true"}));
         }
+        if let Some(forward_proxy) = &injection.proxy
+            && let Some(variables) = container["env"].as_array_mut()
+        {
+            variables.extend(proxy::variables(forward_proxy));
+        }
         for VolumeMount { name, mount_path, read_only } in &injection.volume_mounts {
             mount(&mut container, name, mount_path, *read_only);
         }
@@ -196,7 +204,9 @@ impl Shape {
         }
         let files_at = policy.spec.files.as_ref().map(|files| files.mount_path.clone());
         let names = captured::names::in_shape(&policy.spec);
-        Ok(Self { placement, container, volumes: added, files_at, gives_credentials: cloud.is_some(), names })
+        let aws_region = cloud.and_then(|cloud| cloud.settings.region.clone());
+        let gives_credentials = cloud.is_some();
+        Ok(Self { placement, container, volumes: added, files_at, gives_credentials, aws_region, names })
     }
 
     /// Volumes that the user's containers read, and where.
@@ -244,6 +254,8 @@ impl Shape {
             files_at: Option<&'a String>,
             #[serde(skip_serializing_if = "<[String]>::is_empty")]
             names: &'a [String],
+            #[serde(skip_serializing_if = "Option::is_none")]
+            aws_region: Option<&'a String>,
         }
         let native = self.placement == Placement::Native;
         let hashed = Hashed {
@@ -252,6 +264,7 @@ impl Shape {
             volumes: self.volumes.iter().map(|(_, volume)| volume).collect(),
             files_at: self.files_at.as_ref(),
             names: &self.names,
+            aws_region: self.aws_region.as_ref(),
         };
         let bytes = serde_json::to_vec(&hashed).map_err(|_| InjectError::Encoding)?;
         Ok(hex::encode(&Sha256::digest(bytes)[..8]))

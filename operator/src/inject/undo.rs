@@ -59,7 +59,8 @@ pub fn additions(pod: &Value) -> Vec<String> {
                 container.get("volumeMounts").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
             found.extend(items(&format!("/spec/{list}/{index}/volumeMounts"), mounts, is_own_volume));
             let variables = container.get("env").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-            found.extend(items(&format!("/spec/{list}/{index}/env"), variables, credentials::is_ours));
+            let injected = credentials::injected_indices(variables);
+            found.extend(pointers(&format!("/spec/{list}/{index}/env"), variables.len(), &injected));
         }
         found.extend(items(&format!("/spec/{list}"), containers, is_ours));
     }
@@ -87,10 +88,14 @@ pub fn additions(pod: &Value) -> Vec<String> {
 
 /// The items that are ours, last first; the whole list where nothing else is in it.
 fn items(list: &str, all: &[Value], is_ours: impl Fn(&Value) -> bool) -> Vec<String> {
-    let ours: Vec<String> = (0..all.len())
-        .rev()
-        .filter(|index| is_ours(&all[*index]))
-        .map(|index| format!("{list}/{index}"))
-        .collect();
-    if !all.is_empty() && ours.len() == all.len() { vec![list.to_owned()] } else { ours }
+    let ours: Vec<usize> = (0..all.len()).filter(|index| is_ours(&all[*index])).collect();
+    pointers(list, all.len(), &ours)
+}
+
+/// Like [`items`], for ascending indices into a list of `len` items.
+fn pointers(list: &str, len: usize, indices: &[usize]) -> Vec<String> {
+    if len > 0 && indices.len() == len {
+        return vec![list.to_owned()];
+    }
+    indices.iter().rev().map(|index| format!("{list}/{index}")).collect()
 }

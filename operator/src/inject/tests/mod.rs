@@ -9,6 +9,7 @@ mod opting;
 mod overriding;
 mod pod_shape;
 mod properties;
+mod proxy;
 mod selecting;
 
 use std::{collections::BTreeMap, sync::Arc};
