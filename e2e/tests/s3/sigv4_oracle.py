@@ -16,10 +16,10 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, quote, unquote_to_bytes
 
-from botocore.auth import S3SigV4Auth, SigV4Auth  # type: ignore[import-untyped]
-from botocore.awsrequest import AWSRequest  # type: ignore[import-untyped]
-from botocore.credentials import Credentials  # type: ignore[import-untyped]
-from botocore.handlers import S3_SIGNING_NAMES  # type: ignore[import-untyped]
+from botocore.auth import S3SigV4Auth, SigV4Auth  # type: ignore[import-not-found]
+from botocore.awsrequest import AWSRequest  # type: ignore[import-not-found]
+from botocore.credentials import Credentials  # type: ignore[import-not-found]
+from botocore.handlers import S3_SIGNING_NAMES  # type: ignore[import-not-found]
 
 CREDENTIALS = Credentials("AKIDEXAMPLE", "secret", "session/token+=")
 REGION = "eu-west-1"
