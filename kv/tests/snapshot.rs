@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kv::{Condition, Left, Node, Now, Outdated, Settings, SnapshotError, SnapshotReader};
+use kv::{Condition, Journal, Left, Node, Now, Outdated, Settings, SnapshotError, SnapshotReader};
 
 const NOW: Now = Now { wall: 1_800_000_000_000, monotonic: Duration::ZERO };
 
@@ -152,4 +152,116 @@ fn the_first_format_opens() {
     assert_eq!(node.get(b"greeting").unwrap().bytes, b"hello");
     assert_eq!(node.get(b"gone"), None);
     assert_eq!(node.status(NOW).tombstones, 1);
+}
+
+/// The files were written by the last release that saved only the whole time to live, here one hour.
+#[test]
+fn old_snapshot_and_journal_open() {
+    const WRITTEN_AT: u64 = 0x01a2_b183_d17a;
+    let restart = |seconds: u64| {
+        let now = Now { wall: WRITTEN_AT + seconds * 1000, monotonic: Duration::ZERO };
+        let snapshot = include_bytes!("snapshot-with-ttl.v1").as_slice();
+        let mut node = Node::restore(settings("default", 2), now, snapshot).unwrap();
+        assert!(node.get(b"deleted").is_some());
+        node.apply_journal(now, include_bytes!("journal.v1").as_slice()).unwrap();
+        assert_eq!(node.get(b"deleted"), None);
+        assert_eq!(node.get(b"permanent").unwrap().bytes, b"1");
+        node
+    };
+    assert_eq!(seconds_left(restart(3590), b"lease"), Some(10));
+    assert_eq!(restart(3600).get(b"lease"), None);
+}
+
+fn at(seconds: u64) -> Now {
+    Now { wall: NOW.wall + seconds * 1000, monotonic: Duration::from_secs(seconds) }
+}
+
+/// Returns after how many seconds a key of a node that was just restored is gone, up to 100.
+fn seconds_left(mut node: Node, key: &[u8]) -> Option<u64> {
+    (0..100).find(|seconds| {
+        node.tick(at(*seconds));
+        node.get(key).is_none()
+    })
+}
+
+/// A node with a journal, and what it has on disk.
+struct Saved {
+    node: Node,
+    snapshot: Vec<u8>,
+    journal: Journal,
+    journal_bytes: Vec<u8>,
+}
+
+impl Saved {
+    /// The snapshot is of second 10. It has the keys `permanent` and `lease`, which expires at second 30.
+    fn new(is_alone: bool) -> Self {
+        let mut node = Node::new(settings("shop/orders", 1), at(0));
+        if is_alone {
+            node.stay_alone(at(0));
+        }
+        node.put(at(0), b"permanent", b"1", Condition::Always).unwrap();
+        node.put_for(at(0), b"lease", b"1", Condition::Always, Some(Duration::from_secs(30))).unwrap();
+        node.put_for(at(5), b"lease", b"1", Condition::Always, Some(Duration::from_secs(25))).unwrap();
+        let mut writer = node.begin_snapshot(at(10));
+        let mut snapshot = Vec::new();
+        while !node.write_snapshot(&mut writer, &mut snapshot).unwrap() {}
+        node.keep_deletions(true);
+        let mut journal_bytes = Vec::new();
+        let journal = node.begin_journal(at(10), &mut journal_bytes);
+        Self { node, snapshot, journal, journal_bytes }
+    }
+
+    fn restart(&mut self, seconds: u64) -> Node {
+        self.node.write_journal(&mut self.journal, &mut self.journal_bytes);
+        let now = Now { monotonic: Duration::ZERO, ..at(seconds) };
+        let mut node = Node::restore(settings("shop/orders", 2), now, &*self.snapshot).unwrap();
+        node.apply_journal(now, &*self.journal_bytes).unwrap();
+        node
+    }
+}
+
+#[test]
+fn downtime_counts_against_ttl() {
+    for is_alone in [true, false] {
+        let mut saved = Saved::new(is_alone);
+        assert_eq!(saved.restart(22).get(b"lease"), saved.node.get(b"lease"), "a restart keeps the version");
+        assert_eq!(seconds_left(saved.restart(22), b"lease"), Some(8));
+        assert_eq!(seconds_left(saved.restart(1), b"lease"), Some(20), "a clock that went back adds no time");
+        assert_eq!(saved.restart(30).get(b"lease"), None);
+    }
+}
+
+#[test]
+fn journal_keeps_deadline_of_lost_write() {
+    for is_alone in [true, false] {
+        let mut saved = Saved::new(is_alone);
+        for key in [b"permanent".as_slice(), b"lease"] {
+            saved.node.put_for(at(12), key, b"2", Condition::Always, Some(Duration::from_secs(5))).unwrap();
+            assert_eq!(seconds_left(saved.restart(14), key), Some(3));
+            assert_eq!(saved.restart(17).get(key), None);
+        }
+    }
+}
+
+#[test]
+fn journal_records_expiry() {
+    for is_alone in [true, false] {
+        let mut saved = Saved::new(is_alone);
+        saved.node.tick(at(30));
+        assert_eq!(saved.restart(11).get(b"lease"), None, "even if the clock went back");
+    }
+}
+
+#[test]
+fn restored_node_tells_deleted_from_lost() {
+    for is_alone in [true, false] {
+        let mut saved = Saved::new(is_alone);
+        saved.node.delete(at(12), b"permanent", Condition::Always).unwrap();
+        let node = saved.restart(40);
+        let was_deleted = |key: &str, existed_at| node.was_deleted(at(40), key.as_bytes(), existed_at);
+        assert!(was_deleted("permanent", None) && was_deleted("lease", None));
+        assert!(was_deleted("other", Some(at(5).wall)), "the later snapshot would have it");
+        assert!(!was_deleted("other", Some(at(11).wall)), "the crash may have lost it");
+        assert!(!was_deleted("other", Some(NOW.wall - 1)), "the store began empty after that");
+    }
 }

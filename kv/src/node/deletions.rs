@@ -1,6 +1,6 @@
 //! What a node remembers of its deletions until a journal has them.
 
-use super::Node;
+use super::{Node, expiry::Lease};
 use crate::version::Version;
 
 /// What was deleted and is not in a journal yet.
@@ -10,6 +10,8 @@ pub(crate) struct Deletion {
     pub(crate) version: Version,
     /// No other node ever had anything of it.
     pub(crate) is_private: bool,
+    /// Set if the deletion is still to come: a write has replaced the value by one that expires sooner.
+    pub(crate) lease: Option<Lease>,
 }
 
 impl Node {
@@ -29,7 +31,14 @@ impl Node {
 
     pub(crate) fn remember_deletion(&mut self, key: &[u8], version: Version, is_private: bool) {
         if let Some(deletions) = &mut self.deletions {
-            deletions.push(Deletion { key: key.into(), version, is_private });
+            deletions.push(Deletion { key: key.into(), version, is_private, lease: None });
+        }
+    }
+
+    /// Records a write that shortens a key's life. A crash may lose its value, but not its deadline.
+    pub(super) fn remember_deadline(&mut self, key: &[u8], version: Version, is_private: bool, lease: Lease) {
+        if let Some(deletions) = &mut self.deletions {
+            deletions.push(Deletion { key: key.into(), version, is_private, lease: Some(lease) });
         }
     }
 }

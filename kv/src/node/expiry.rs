@@ -1,7 +1,8 @@
-//! Values with a time to live. Every node that has one deletes it unless it is renewed in time, so that it goes although its writer is gone.
+//! Values with a time to live. Every node deletes such a value at its deadline, even if the writer is gone.
 //!
-//! What it leaves is the tombstone that buries only this write: a renewal wins that the node has not heard of yet, and all nodes make the
-//! same one. Each counts from when it got the value, and the first to end it ends it for all.
+//! A deadline is kept on the monotonic clock and sent to peers as the remaining time, so wall clocks do not
+//! matter. Expiry leaves a tombstone that buries only this write: all nodes make the same one, and a renewal
+//! that has not arrived yet wins over it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,56 +11,93 @@ use std::{
 
 use super::Node;
 use crate::{
-    clock::Now,
+    clock::{Now, Timestamp},
     store::{Id, SlotId},
+    version::Version,
+    wire::{Item, Ttl},
 };
 
 /// Values that are ended in one step.
 const ENDED: usize = 1000;
 
 /// What a time to live takes in memory.
-const OVERHEAD: usize = 56;
+const OVERHEAD: usize = 72;
 
-/// In milliseconds of the monotonic clock, to be small.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     ends: BTreeSet<(u64, SlotId)>,
-    /// When a value ends, and how long it was to live.
-    of: BTreeMap<SlotId, (u64, u64)>,
+    leases: BTreeMap<SlotId, Lease>,
+}
+
+/// The time to live of a stored value. Times are in milliseconds, to be small.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Lease {
+    /// On the monotonic clock.
+    deadline: u64,
+    total: u64,
+    /// See [`Ttl::origin`].
+    origin: (Timestamp, u64),
+}
+
+impl Lease {
+    /// `version` is the origin unless `ttl` names another.
+    pub(crate) fn new(now: Now, ttl: Ttl, version: Version) -> Self {
+        let remaining = milliseconds(ttl.remaining.unwrap_or(ttl.total));
+        Self {
+            deadline: milliseconds(now.monotonic).saturating_add(remaining),
+            total: milliseconds(ttl.total),
+            origin: ttl.origin.unwrap_or((version.stamp, version.boot)),
+        }
+    }
+
+    pub(crate) fn to_ttl(self, now: Now) -> Ttl {
+        let remaining = self.deadline.saturating_sub(milliseconds(now.monotonic));
+        #[cfg(test)]
+        let remaining =
+            if crate::simulation::Rule::TtlCountsDown.is_broken() { self.total } else { remaining };
+        Ttl {
+            total: Duration::from_millis(self.total),
+            remaining: Some(Duration::from_millis(remaining)),
+            origin: Some(self.origin),
+        }
+    }
 }
 
 impl Expiry {
-    /// A tombstone has none, whatever a peer says.
-    pub(crate) fn set(&mut self, now: Now, id: Id, ttl: Option<Duration>) {
+    /// A tombstone has no lease, whatever a peer says.
+    pub(crate) fn set(&mut self, id: Id, lease: Option<Lease>) {
         self.clear(id);
-        if let (Id::Value(id), Some(ttl)) = (id, ttl) {
-            let ttl = milliseconds(ttl);
-            let end = milliseconds(now.monotonic).saturating_add(ttl);
-            self.ends.insert((end, id));
-            self.of.insert(id, (end, ttl));
+        if let (Id::Value(id), Some(lease)) = (id, lease) {
+            self.ends.insert((lease.deadline, id));
+            self.leases.insert(id, lease);
         }
     }
 
     pub(crate) fn clear(&mut self, id: Id) {
         if let Id::Value(id) = id
-            && let Some((end, _)) = self.of.remove(&id)
+            && let Some(lease) = self.leases.remove(&id)
         {
-            self.ends.remove(&(end, id));
+            self.ends.remove(&(lease.deadline, id));
         }
     }
 
-    pub(super) fn ttl(&self, id: Id) -> Option<Duration> {
+    pub(super) fn lease(&self, id: Id) -> Option<Lease> {
         let Id::Value(id) = id else { return None };
-        self.of.get(&id).map(|(_, ttl)| Duration::from_millis(*ttl))
+        self.leases.get(&id).copied()
+    }
+
+    /// Returns whether an entry is a value that would live longer than a lease.
+    pub(super) fn outlives(&self, id: Id, lease: Lease) -> bool {
+        matches!(id, Id::Value(_)) && self.lease(id).is_none_or(|current| current.deadline > lease.deadline)
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.of.len() * OVERHEAD
+        self.leases.len() * OVERHEAD
     }
 
-    /// What one value has of it.
-    pub(super) fn cost(ttl: Option<Duration>) -> usize {
-        if ttl.is_some() { OVERHEAD } else { 0 }
+    /// Returns the bytes that one value adds to [`Expiry::bytes`].
+    pub(super) fn cost(has_ttl: bool) -> usize {
+        if has_ttl { OVERHEAD } else { 0 }
     }
 
     pub(super) fn next(&self) -> Option<Duration> {
@@ -77,11 +115,72 @@ impl Node {
                 return;
             };
             let id = Id::Value(id);
-            if !self.forget(id) {
-                let entry = self.store.entry(id);
-                let (key, version) = (entry.key.to_vec(), entry.version);
-                self.replace(Some(id), &key, version.buried(), &[]);
+            let entry = self.store.entry(id);
+            let key = entry.key.to_vec();
+            let tombstone = entry.version.buried();
+            // If no peer has the write, the group still has the value that it replaced.
+            let is_unacknowledged = self.is_unacknowledged(id);
+            if self.forget(id) {
+                self.remember_deletion(&key, tombstone, true);
+            } else {
+                let id = self.replace(now, Some(id), &key, tombstone, &[], None);
+                if is_unacknowledged {
+                    self.store.await_acknowledgement(id);
+                }
             }
+        }
+    }
+
+    /// Returns the version that clients see of a value: that of the write which set its bytes.
+    pub(super) fn visible_version(&self, id: Id) -> Version {
+        let version = self.store.entry(id).version;
+        match self.expiry.lease(id) {
+            Some(Lease { origin: (stamp, boot), .. }) => Version { stamp, boot, ..version },
+            None => version,
+        }
+    }
+
+    /// Returns the origin that a write with a time to live inherits, if it only renews the current value.
+    pub(super) fn renewed_origin(
+        &self,
+        current: Option<Id>,
+        value: &[u8],
+        ttl: Ttl,
+    ) -> Option<(Timestamp, u64)> {
+        let id = current.filter(|id| matches!(id, Id::Value(_)))?;
+        let entry = self.store.entry(id);
+        // A later origin means that the key was deleted or changed in between.
+        let is_recreated =
+            ttl.origin.is_some_and(|origin| origin > (entry.version.stamp, entry.version.boot));
+        let visible = self.visible_version(id);
+        (entry.value == value && !is_recreated).then_some((visible.stamp, visible.boot))
+    }
+
+    /// Fills in the remaining time of a peer's entry, and turns an expired value into its tombstone.
+    pub(super) fn apply_countdown<'a>(&self, now: Now, item: &Item<'a>) -> Item<'a> {
+        let Some(ttl) = item.ttl else { return *item };
+        let remaining =
+            ttl.remaining.unwrap_or_else(|| ttl.total.saturating_sub(self.min_age(now, item.stamp)));
+        if remaining.is_zero() {
+            return Item { value: None, ttl: None, ..*item };
+        }
+        Item { ttl: Some(Ttl { remaining: Some(remaining), ..ttl }), ..*item }
+    }
+
+    /// Estimates the age of a write from a peer of an earlier release, which sends no remaining time. The
+    /// slowest wall clock counts, so that a clock that is ahead expires nothing early.
+    fn min_age(&self, now: Now, stamp: Timestamp) -> Duration {
+        let peers = self.connections.values().filter(|connection| connection.about.is_some());
+        let Some(skew) = peers.map(|connection| connection.skew).min() else { return Duration::ZERO };
+        let wall = now.wall.saturating_add_signed(skew.min(0));
+        Duration::from_millis(wall.saturating_sub(stamp.milliseconds()))
+    }
+
+    /// Makes a value expire no later than the write that replaced it, which a crash has lost.
+    pub(crate) fn limit_lifetime(&mut self, now: Now, id: Id, ttl: Ttl) {
+        let lease = Lease::new(now, Ttl { origin: None, ..ttl }, self.visible_version(id));
+        if self.expiry.outlives(id, lease) {
+            self.expiry.set(id, Some(lease));
         }
     }
 }
@@ -96,7 +195,7 @@ mod tests {
     use std::{net::SocketAddr, sync::Arc};
 
     use super::*;
-    use crate::{Condition, Settings, simulation::World, store::Window, wire::LowWatermark};
+    use crate::{Condition, simulation::World, store::Window, wire::LowWatermark};
 
     const SECOND: Duration = Duration::from_secs(1);
     const TTL: Option<Duration> = Some(Duration::from_secs(30));
@@ -185,25 +284,110 @@ mod tests {
         }
     }
 
+    /// Adds a host whose wall clock is wrong by `skew` milliseconds, and lists it with the last host before it.
+    fn join(world: &mut World, skew: i64) -> usize {
+        let host = world.add_host(skew);
+        let (settings, now) = (world.settings(), world.clock(host));
+        world.start(host, Node::new(settings, now));
+        let members: Arc<[SocketAddr]> = world.hosts[host - 1..].iter().map(|host| host.address).collect();
+        (host - 1..=host).for_each(|host| world.list_members(host, &members));
+        host
+    }
+
     #[test]
-    fn a_time_to_live_begins_again_with_a_snapshot() {
-        let at = |seconds| Now { wall: 1_800_000_000_000, monotonic: Duration::from_secs(seconds) };
-        let settings = |boot| Settings {
-            group: "test".into(),
-            max_size: 100_000,
-            digest_key: [1; 16],
-            boot,
-            seed: boot,
-        };
-        let mut node = Node::new(settings(1), at(0));
-        node.put_for(at(0), b"a", b"1", Condition::Always, TTL).unwrap();
-        let (mut snapshot, mut bytes) = (node.begin_snapshot(at(29)), Vec::new());
-        while !node.write_snapshot(&mut snapshot, &mut bytes).unwrap() {}
-        let mut node = Node::restore(settings(2), at(100), &*bytes).unwrap();
-        for (seconds, is_there) in [(129, true), (130, false)] {
-            node.tick(at(seconds));
-            assert_eq!(node.get(b"a").is_some(), is_there, "{seconds}");
+    fn deadline_survives_rolling_update_with_skew() {
+        let mut world = group(1);
+        put(&mut world, 0, b"a", TTL);
+        for hours in [5, -5, 0, 9, -9, 1, 0] {
+            let host = join(&mut world, hours * 3_600_000);
+            world.run(4 * SECOND);
+            world.stop(host - 1);
         }
-        assert_eq!(node.expiry.bytes(), 0);
+        world.run(SECOND * 19 / 10);
+        assert!(has(&world, 7, b"a"));
+        world.run(SECOND / 5);
+        assert!(!has(&world, 7, b"a"));
+    }
+
+    #[test]
+    fn estimates_deadline_from_old_peer() {
+        for skew in [0, 3_600_000] {
+            let mut world = group(1);
+            let stamp = Timestamp::at(world.clock(0).wall);
+            let host = join(&mut world, skew);
+            world.run(20 * SECOND);
+            let item =
+                |key, total| Item { key, stamp, boot: 1, value: Some(b"1"), ttl: Some(Ttl::new(total)) };
+            world.with(host, |node, now| {
+                node.merge(now, &item(b"live", 30 * SECOND));
+                node.merge(now, &item(b"expired", 15 * SECOND));
+            });
+            assert!(!has(&world, host, b"expired"));
+            world.run(9 * SECOND);
+            assert!(has(&world, host, b"live"), "skew {skew}");
+            world.run(2 * SECOND);
+            assert!(!has(&world, host, b"live"), "skew {skew}");
+        }
+    }
+
+    #[test]
+    fn renewal_is_invisible_on_all_nodes() {
+        let mut world = group(3);
+        put(&mut world, 0, b"a", TTL);
+        world.run(SECOND);
+        let observe = |world: &World, host: usize| {
+            let node = world.hosts[host].node.as_ref().unwrap();
+            (node.revision(), node.get(b"a").unwrap().version)
+        };
+        let before = [0, 1, 2].map(|host| observe(&world, host));
+        for host in [0, 1, 2, 0] {
+            put(&mut world, host, b"a", TTL);
+            world.run(20 * SECOND);
+        }
+        assert_eq!([0, 1, 2].map(|host| observe(&world, host)), before);
+        let late = join(&mut world, 0);
+        world.run(3 * SECOND);
+        assert_eq!(observe(&world, late).1, before[0].1);
+
+        world.with(0, |node, now| node.put_for(now, b"a", b"2", Condition::Always, TTL).unwrap());
+        world.run(SECOND);
+        let (revision, version) = observe(&world, 1);
+        assert!(revision > before[1].0 && version > before[1].1);
+    }
+
+    #[test]
+    fn recreated_value_has_new_version() {
+        let mut world = group(2);
+        put(&mut world, 0, b"a", TTL);
+        world.run(SECOND);
+        let version =
+            |world: &World, host: usize| world.hosts[host].node.as_ref().unwrap().get(b"a").unwrap().version;
+        let first = version(&world, 1);
+        // The peer gets only the second write, since both are within one push.
+        world.with(0, |node, now| node.delete(now, b"a", Condition::Always).unwrap());
+        put(&mut world, 0, b"a", TTL);
+        world.run(SECOND);
+        assert!(version(&world, 1) > first);
+        assert_eq!(version(&world, 1), version(&world, 0));
+    }
+
+    #[test]
+    fn restart_with_fast_clock_expires_nothing_for_peers() {
+        let mut world = group(2);
+        put(&mut world, 0, b"a", TTL);
+        world.run(SECOND);
+        let node = world.stop(1).unwrap();
+        let (mut snapshot, mut bytes) = (node.begin_snapshot(world.clock(1)), Vec::new());
+        while !node.write_snapshot(&mut snapshot, &mut bytes).unwrap() {}
+        world.hosts[1].skew = 3_600_000;
+        let node = Node::restore(world.settings(), world.clock(1), &*bytes).unwrap();
+        world.start(1, node);
+        let members: Arc<[SocketAddr]> = world.hosts.iter().map(|host| host.address).collect();
+        world.list_members(1, &members);
+        world.run(28 * SECOND);
+        assert!(has(&world, 0, b"a") && has(&world, 1, b"a"));
+        world.run(2 * SECOND);
+        assert!(!has(&world, 0, b"a") && !has(&world, 1, b"a"));
+        assert_eq!(world.with(1, |node, _| node.expiry.bytes()), Some(0));
     }
 }

@@ -10,7 +10,7 @@ use super::{
     room::value_cost,
     settings::{MAX_KEY, MAX_VALUE},
 };
-use crate::{clock::Now, store::Id, version::Version};
+use crate::{clock::Now, store::Id, version::Version, wire::Ttl};
 
 /// When a write is to take place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +27,7 @@ pub enum Condition<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Value<'a> {
     pub bytes: &'a [u8],
+    /// The write that set these bytes. A renewal does not change it.
     pub version: Version,
 }
 
@@ -36,6 +37,8 @@ pub struct Written {
     /// The key had no value before.
     pub created: bool,
     pub version: Version,
+    /// The version that reads return from now on. It is older than `version` if the write was a renewal.
+    pub visible_version: Version,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +89,8 @@ impl Node {
     /// None of a tombstone.
     fn value(&self, id: Id) -> Option<Value<'_>> {
         let entry = self.store.entry(id);
-        (!entry.version.is_tombstone()).then_some(Value { bytes: entry.value, version: entry.version })
+        (!entry.version.is_tombstone())
+            .then(|| Value { bytes: entry.value, version: self.visible_version(id) })
     }
 
     /// Of two writes without knowledge of each other the one with the higher stamp stays, and the other is lost on all nodes.
@@ -100,7 +104,8 @@ impl Node {
         self.put_for(now, key, value, condition, None)
     }
 
-    /// The same for a value that all nodes delete after this time, unless it is written again.
+    /// The same for a value that all nodes delete after this time, unless it is written again. Writing the
+    /// current bytes with a time to live is a renewal: it moves the deadline and wakes no watcher.
     pub fn put_for(
         &mut self,
         now: Now,
@@ -118,15 +123,14 @@ impl Node {
         let found = self.store.find(key);
         let current = found.and_then(|id| self.value(id)).map(|value| value.version);
         condition.check(current)?;
-        self.check_value(found, value_cost(key, value) + Expiry::cost(ttl))?;
+        self.check_value(found, value_cost(key, value) + Expiry::cost(ttl.is_some()))?;
         if ttl.is_some() && current.is_none() && !self.is_alone() {
             self.check_tombstone(key)?;
         }
         let hash = self.store.digester().hash(value);
         let version = Version::of_value(self.clock.stamp(now), self.settings.boot, hash);
-        let id = self.write(now, found, key, version, value);
-        self.expiry.set(now, id, ttl);
-        Ok(Written { created: current.is_none(), version })
+        let id = self.write(now, found, key, version, value, ttl.map(Ttl::new));
+        Ok(Written { created: current.is_none(), version, visible_version: self.visible_version(id) })
     }
 
     /// `None` if the key has no value here. How full the store is of values does not matter.
@@ -137,7 +141,7 @@ impl Node {
         condition: Condition<'_>,
     ) -> Result<Option<Written>, WriteError> {
         let found = self.store.find_value(key);
-        condition.check(found.map(|id| self.store.entry(id).version))?;
+        condition.check(found.map(|id| self.visible_version(id)))?;
         let Some(id) = found else { return Ok(None) };
         if !self.is_private(id) {
             self.check_tombstone(key)?;
@@ -146,9 +150,9 @@ impl Node {
         if self.forget(id) {
             self.remember_deletion(key, version, true);
         } else {
-            self.write(now, found, key, version, &[]);
+            self.write(now, found, key, version, &[], None);
         }
-        Ok(Some(Written { created: false, version }))
+        Ok(Some(Written { created: false, version, visible_version: version }))
     }
 
     /// Keys that begin with a prefix and are above `after`, in the order of their bytes, up to `limit`.
@@ -161,12 +165,20 @@ impl Node {
             page.keys.push(Key { key: prefix.to_vec(), version: value.version, size: value.bytes.len() });
         }
         let start = after.map_or(prefix, |after| after.max(prefix));
-        for entry in self.store.after(Some(start)).take_while(|entry| entry.key.starts_with(prefix)) {
+        for id in self.store.after(Some(start)) {
+            let entry = self.store.entry(id);
+            if !entry.key.starts_with(prefix) {
+                break;
+            }
             if page.keys.len() >= limit {
                 page.next = Some(page.keys.last().map_or(start, |last| &last.key).to_vec());
                 break;
             }
-            page.keys.push(Key { key: entry.key.to_vec(), version: entry.version, size: entry.value.len() });
+            page.keys.push(Key {
+                key: entry.key.to_vec(),
+                version: self.visible_version(id),
+                size: entry.value.len(),
+            });
         }
         page
     }
@@ -216,9 +228,10 @@ impl Node {
         key: &[u8],
         version: Version,
         value: &[u8],
+        ttl: Option<Ttl>,
     ) -> Id {
         let is_private = self.is_alone() && current.is_none_or(|id| self.store.is_private(id));
-        let id = self.replace(current, key, version, value);
+        let id = self.replace(now, current, key, version, value, ttl);
         self.store.await_acknowledgement(id);
         self.copies.written(version.stamp);
         if is_private {

@@ -1,13 +1,13 @@
 //! What becomes of entries that peers send: the higher version stays, whatever order they come in.
 
-use super::Node;
+use super::{Node, expiry::Lease};
 #[cfg(test)]
 use crate::simulation::Rule;
 use crate::{
     clock::Now,
     store::{Id, Window},
     version::Version,
-    wire::Item,
+    wire::{Item, Ttl},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +28,7 @@ impl Node {
             self.counters.late += 1;
             return Merged::Late;
         }
+        let item = &self.apply_countdown(now, item);
         let version = self.version_of(item);
         let current = self.store.find(item.key);
         let known = current.is_some_and(|id| self.store.entry(id).version >= version);
@@ -41,11 +42,11 @@ impl Node {
         if known {
             // A peer of an earlier release passes values on without their time to live.
             if let Some(id) = current.filter(|id| self.store.entry(*id).version == version)
-                && item.ttl.is_some()
-                && self.expiry.ttl(id).is_none()
+                && let Some(ttl) = item.ttl
+                && self.expiry.lease(id).is_none()
                 && self.has_room(item, current, self.settings.max_size)
             {
-                self.expiry.set(now, id, item.ttl);
+                self.limit_lifetime(now, id, ttl);
             }
             return Merged::Known;
         }
@@ -57,8 +58,7 @@ impl Node {
         }
         self.hear_of_others(now);
         self.clock.absorb(now, item.stamp);
-        let id = self.replace(current, item.key, version, item.value.unwrap_or_default());
-        self.expiry.set(now, id, item.ttl);
+        let id = self.replace(now, current, item.key, version, item.value.unwrap_or_default(), item.ttl);
         self.note_late(now, id);
         Merged::New
     }
@@ -70,19 +70,39 @@ impl Node {
         }
     }
 
-    /// `current` is what the key has now.
-    pub(super) fn replace(&mut self, current: Option<Id>, key: &[u8], version: Version, value: &[u8]) -> Id {
-        self.history.push(key);
+    /// Stores a write in place of `current`, the key's entry. Watchers learn of it unless it is a renewal.
+    pub(super) fn replace(
+        &mut self,
+        now: Now,
+        current: Option<Id>,
+        key: &[u8],
+        version: Version,
+        value: &[u8],
+        ttl: Option<Ttl>,
+    ) -> Id {
+        let ttl = ttl.filter(|_| !version.is_tombstone());
+        let renewed = ttl.and_then(|ttl| self.renewed_origin(current, value, ttl));
+        let lease = ttl.map(|ttl| Lease::new(now, Ttl { origin: renewed.or(ttl.origin), ..ttl }, version));
+        if renewed.is_none() {
+            self.history.push(key);
+        }
         if version.is_tombstone() {
             self.remember_deletion(key, version, false);
         }
-        current.into_iter().for_each(|id| self.expiry.clear(id));
-        self.store.replace(current, key, version, value)
+        if let Some(id) = current {
+            if let Some(lease) = lease.filter(|lease| self.expiry.outlives(id, *lease)) {
+                self.remember_deadline(key, version, self.is_private(id), lease);
+            }
+            self.expiry.clear(id);
+        }
+        let id = self.store.replace(current, key, version, value);
+        self.expiry.set(id, lease);
+        id
     }
 
     /// An entry as peers get it.
-    pub(crate) fn item(&self, id: Id) -> Item<'_> {
-        Item { ttl: self.expiry.ttl(id), ..self.store.entry(id).into() }
+    pub(crate) fn item(&self, now: Now, id: Id) -> Item<'_> {
+        Item { ttl: self.expiry.lease(id).map(|lease| lease.to_ttl(now)), ..self.store.entry(id).into() }
     }
 
     /// A write of this node's own clients, also before a restart, that no peer has acknowledged. What was only handed to a socket may never
@@ -95,7 +115,7 @@ impl Node {
     pub(super) fn may_be_only_here(&self, id: Id) -> bool {
         // One with a time to live may have ended elsewhere, and left no trace.
         let is_late = || self.copies.is_late(id, self.store.entry(id).version.stamp);
-        self.is_unacknowledged(id) || self.expiry.ttl(id).is_none() && is_late()
+        self.is_unacknowledged(id) || self.expiry.lease(id).is_none() && is_late()
     }
 
     /// An entry came from a peer.
@@ -110,10 +130,9 @@ impl Node {
     pub(super) fn write_again(&mut self, now: Now, id: Id) {
         let entry = self.store.entry(id);
         let (key, value, version) = (entry.key.to_vec(), entry.value.to_vec(), entry.version);
-        let ttl = self.expiry.ttl(id);
+        let ttl = self.item(now, id).ttl;
         let stamp = self.clock.stamp(now);
         self.counters.written_again += 1;
-        self.write(now, Some(id), &key, Version { stamp, ..version }, &value);
-        self.expiry.set(now, id, ttl);
+        self.write(now, Some(id), &key, Version { stamp, ..version }, &value, ttl);
     }
 }

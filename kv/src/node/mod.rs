@@ -5,6 +5,7 @@
 
 mod alone;
 mod connections;
+mod continuity;
 mod copies;
 mod deletions;
 mod error;
@@ -32,10 +33,10 @@ use std::{
 };
 
 use self::{
-    alone::Company, connections::Connection, copies::Copies, expiry::Expiry, members::Members, push::Fresh,
-    round::Round, watermark::Samples,
+    alone::Company, connections::Connection, continuity::Continuity, copies::Copies, expiry::Expiry,
+    members::Members, push::Fresh, round::Round, watermark::Samples,
 };
-pub(crate) use self::{deletions::Deletion, merge::Merged};
+pub(crate) use self::{deletions::Deletion, expiry::Lease, merge::Merged};
 pub use self::{
     error::WriteError,
     local::{Change, Changes, Condition, Key, Page, TooOld, Value, Written},
@@ -58,6 +59,7 @@ pub struct Node {
     pub(crate) store: Store,
     history: History,
     pub(crate) expiry: Expiry,
+    pub(crate) continuity: Continuity,
     /// What the owner has yet to write into its journal; none where it has none.
     pub(crate) deletions: Option<Vec<Deletion>>,
 
@@ -109,6 +111,7 @@ impl Node {
             store: Store::new(&settings.digest_key),
             history: History::new(first_revision(now.wall)),
             expiry: Expiry::default(),
+            continuity: Continuity::new(now),
             deletions: None,
             settings,
             company: Company::Unknown,

@@ -89,7 +89,7 @@ impl Node {
                 // A newer one waits behind it, or a low watermark took it.
                 continue;
             }
-            let item = self.item(write.id);
+            let item = self.item(now, write.id);
             let missing = targets.iter().filter(|(_, peer)| !write.pushed.contains(peer));
             let fresh: Vec<(ConnectionId, u64)> = missing.take(write.fanout).copied().collect();
             let mut full = false;

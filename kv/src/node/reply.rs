@@ -75,7 +75,7 @@ impl Node {
             let ids = self.store.below(question.prefix, watermark);
             let mut batch = Batch::default();
             // Those with a time to live are fetched: only then it comes with them.
-            let as_it_is = |id: &Id| self.expiry.ttl(*id).is_none() && batch.push(self.item(*id));
+            let as_it_is = |id: &Id| self.expiry.lease(*id).is_none() && batch.push(self.item(now, *id));
             if whole && ids.iter().all(as_it_is) {
                 replies.entries(&batch);
             } else {
@@ -92,7 +92,7 @@ impl Node {
         let mut covered = 0;
         'full: for key_hash in key_hashes {
             for entry in self.store.below(Prefix::of_key(*key_hash), self.watermark.window) {
-                if !batch.push(self.item(entry)) {
+                if !batch.push(self.item(now, entry)) {
                     break 'full;
                 }
             }

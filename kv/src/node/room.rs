@@ -54,7 +54,7 @@ impl Node {
             Some(value) => {
                 let (before, after) = (
                     current.map_or(0, |id| self.value_cost(id)),
-                    value_cost(item.key, value) + Expiry::cost(item.ttl),
+                    value_cost(item.key, value) + Expiry::cost(item.ttl.is_some()),
                 );
                 after <= before || self.value_bytes() - before + after <= limit
             }
@@ -71,7 +71,9 @@ impl Node {
     fn value_cost(&self, id: Id) -> usize {
         let entry = self.store.entry(id);
         match id {
-            Id::Value(_) => value_cost(entry.key, entry.value) + Expiry::cost(self.expiry.ttl(id)),
+            Id::Value(_) => {
+                value_cost(entry.key, entry.value) + Expiry::cost(self.expiry.lease(id).is_some())
+            }
             Id::Tombstone { .. } => 0,
         }
     }

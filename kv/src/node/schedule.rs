@@ -68,6 +68,7 @@ impl Node {
             self.maintain_watermark(now);
             self.look_after_former_peers(now);
             self.forget_peers(now);
+            self.forget_removals(now);
             self.history.forget_unasked(now.monotonic);
             self.replace_connection(now, |_, _| true);
         } else if let Some(goal) = self.collecting_up_to {

@@ -24,7 +24,22 @@ const PACE: Pace = Pace {
 
 const HOUR: i64 = 3_600_000;
 
+/// The longest time to live that clients request.
+const MAX_TTL: Duration = Duration::from_secs(40);
+
+/// The kind of values that clients write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Workload {
+    Permanent,
+    /// Half of the values expire. Wall clocks are skewed by hours but run steadily, and no frame is stuck, so
+    /// the oracle checks each deadline.
+    Expiring,
+    /// Half of the values expire, under all faults. The oracle checks that they are gone in the end.
+    ExpiringWithClockJumps,
+}
+
 struct Group {
+    workload: Workload,
     world: World,
     oracle: Oracle,
     members: BTreeSet<usize>,
@@ -76,8 +91,8 @@ impl AddAssign for Seen {
     }
 }
 
-pub(super) fn run(seed: u64) -> Result<Seen, String> {
-    let mut group = Group::new(seed);
+pub(super) fn run(seed: u64, workload: Workload) -> Result<Seen, String> {
+    let mut group = Group::new(seed, workload);
     group.live();
     group.settle()?;
     let Group { world, oracle, mut seen, .. } = group;
@@ -92,15 +107,22 @@ pub(super) fn run(seed: u64) -> Result<Seen, String> {
 }
 
 impl Group {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, workload: Workload) -> Self {
         let mut world = World::new(seed);
         world.wall_speed = 100;
         let (lost, doubled, reordered) =
             (world.random.u32(..3) * 50, world.random.u32(..2) * 50, world.random.u32(..2) * 50);
         (world.network.lost, world.network.doubled, world.network.reordered) = (lost, doubled, reordered);
         world.network.stuck = world.random.u32(..2) * 20;
+        let mut oracle = Oracle::default();
+        if workload == Workload::Expiring {
+            world.wall_speed = 1;
+            world.network.stuck = 0;
+            oracle.checks_deadlines = true;
+        }
         let mut group = Self {
-            oracle: Oracle::default(),
+            workload,
+            oracle,
             members: BTreeSet::new(),
             snapshots: Vec::new(),
             clocks: Vec::new(),
@@ -108,7 +130,7 @@ impl Group {
             away: None,
             seen: Seen::default(),
             watermarks: Vec::new(),
-            is_tight: world.random.bool(),
+            is_tight: workload == Workload::Permanent && world.random.bool(),
             world,
         };
         for _ in 0..group.world.random.usize(2..=6) {
@@ -152,7 +174,7 @@ impl Group {
                 3 => self.divide(),
                 4 => self.deafen(),
                 5 | 6 => self.heal(),
-                7 => self.set_clock(),
+                7 if self.workload != Workload::Expiring => self.set_clock(),
                 8 if self.members.len() < 7 => self.add_host(),
                 9 if self.members.len() > 2 => self.remove_host(),
                 10 => self.go_away(),
@@ -174,6 +196,13 @@ impl Group {
         self.heal();
         (self.world.network.lost, self.world.network.doubled, self.world.network.reordered) = (0, 0, 0);
         self.world.network.stuck = 0;
+        if self.workload != Workload::Permanent {
+            // A stuck frame arrives within a minute, and its values expire after that.
+            for _ in 0..60 + MAX_TTL.as_secs() {
+                self.world.run(SECOND);
+                self.oracle.watch(&self.world);
+            }
+        }
         let mut judgement = Ok(());
         for _ in 0..12 {
             self.world.run(5 * SECOND);
@@ -197,17 +226,21 @@ impl Group {
         let highest = (0..KEYS).filter_map(|key| oracle::version(node, key)).max();
         let key = self.world.random.u8(..KEYS);
         let (delete, value) = (self.world.random.u32(..5) < 2, self.world.random.u64(..).to_le_bytes());
+        let expires = !delete && self.workload != Workload::Permanent && self.world.random.bool();
+        let ttl = expires.then(|| Duration::from_secs(self.world.random.u64(1..=MAX_TTL.as_secs())));
+        let renewed = node.get(&[key]).filter(|_| expires && self.world.random.bool());
+        let value = renewed.map_or(&value[..], |current| current.bytes).to_vec();
         let written = self.world.with(host, |node, now| match delete {
             true => node.delete(now, &[key], Condition::Always),
-            false => node.put(now, &[key], &value, Condition::Always).map(Some),
+            false => node.put_for(now, &[key], &value, Condition::Always, ttl).map(Some),
         });
         if let Some(Err(error)) = &written {
             assert!(delete && matches!(error, WriteError::FullOfTombstones { .. }), "{error}");
             self.seen.refused += 1;
         }
         if let Some(Ok(Some(written))) = written {
-            self.oracle.written(host, key, written.version, highest);
-            self.log(&format!("host {host} wrote key {key}: {}", written.version));
+            self.oracle.written(host, key, written.version, highest, ttl.map(|ttl| self.world.now + ttl));
+            self.log(&format!("host {host} wrote key {key} with TTL {ttl:?}: {}", written.version));
         }
     }
 

@@ -7,6 +7,7 @@ mod rule;
 mod spread;
 mod world;
 
+use self::faults::Workload;
 pub(crate) use self::rule::Rule;
 pub(crate) use self::world::World;
 
@@ -28,7 +29,8 @@ fn seeds() -> std::ops::Range<u64> {
 fn whatever_fails_nodes_agree_and_nothing_deleted_comes_back() {
     let mut all = faults::Seen::default();
     for seed in seeds() {
-        all += try_seed(seed).unwrap_or_else(|problem| panic!("run it again with KV_SEED={seed}: {problem}"));
+        all += try_seed(seed, Workload::Permanent)
+            .unwrap_or_else(|problem| panic!("run it again with KV_SEED={seed}: {problem}"));
     }
     println!("{all:?}");
     // A quiet world would prove nothing.
@@ -50,13 +52,32 @@ fn the_oracle_notices_each_broken_rule() {
         Rule::PeersAcknowledge,
     ];
     for rule in rules {
-        let noticed = rule.without(|| (0..400).find(|seed| try_seed(*seed).is_err()));
+        let noticed = rule.without(|| (0..400).find(|seed| try_seed(*seed, Workload::Permanent).is_err()));
         println!("{rule:?}: {noticed:?}");
         assert!(noticed.is_some(), "{rule:?}");
     }
 }
 
-fn try_seed(seed: u64) -> Result<faults::Seen, String> {
-    std::panic::catch_unwind(|| faults::run(seed))
+#[test]
+fn values_expire_on_time() {
+    for seed in seeds() {
+        let workload = if seed % 2 == 0 { Workload::Expiring } else { Workload::ExpiringWithClockJumps };
+        try_seed(seed, workload)
+            .unwrap_or_else(|problem| panic!("run it again with KV_SEED={seed}: {problem}"));
+    }
+}
+
+#[test]
+fn oracle_notices_late_expiry() {
+    for rule in [Rule::TtlCountsDown, Rule::DowntimeCounts] {
+        assert!(
+            rule.without(|| (0..400).any(|seed| try_seed(seed, Workload::Expiring).is_err())),
+            "{rule:?}"
+        );
+    }
+}
+
+fn try_seed(seed: u64, workload: Workload) -> Result<faults::Seen, String> {
+    std::panic::catch_unwind(|| faults::run(seed, workload))
         .unwrap_or_else(|_| Err("a host did what none may, see above".into()))
 }

@@ -1,11 +1,19 @@
 //! What clients did, and what must have become of it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::world::World;
 use crate::{Node, Version, store::Window};
 
 pub(super) const KEYS: u8 = 6;
+
+/// How late a value may expire: each hop adds the time that its frame was in transit.
+const MAX_EXPIRY_DELAY: Duration = Duration::from_millis(500);
+/// How early a value may expire: each hop rounds to milliseconds.
+const MAX_EXPIRY_ADVANCE: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
@@ -16,6 +24,8 @@ pub(super) struct Oracle {
     last: BTreeMap<usize, Version>,
     /// Hosts that are out of reach for long: what only they have of others' writes may be lost.
     pub(super) away: BTreeSet<usize>,
+    /// Whether clocks and network are steady enough for values to expire on time.
+    pub(super) checks_deadlines: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -25,18 +35,27 @@ struct Write {
     version: Version,
     /// No host that stays has it: it may be lost, and it may turn up.
     forgotten: bool,
+    /// When the value must expire, in the time of the world.
+    deadline: Option<Duration>,
 }
 
 impl Oracle {
     /// Records each write before it is one of many. It must be above all that its node had, and above all that its host wrote before.
-    pub(super) fn written(&mut self, host: usize, key: u8, version: Version, highest: Option<Version>) {
+    pub(super) fn written(
+        &mut self,
+        host: usize,
+        key: u8,
+        version: Version,
+        highest: Option<Version>,
+        deadline: Option<Duration>,
+    ) {
         assert!(
             Some(version) > highest,
             "host {host} wrote {version} to {key} below {highest:?}, which it had"
         );
         let last = self.last.insert(host, version);
         assert!(Some(version) > last, "host {host} wrote {version} to {key} below {last:?}, its own before");
-        self.writes.push(Write { host, key, version, forgotten: false });
+        self.writes.push(Write { host, key, version, forgotten: false, deadline });
     }
 
     pub(super) fn count(&self) -> usize {
@@ -48,6 +67,9 @@ impl Oracle {
         for (host, node) in running(world) {
             for key in 0..KEYS {
                 let Some(version) = version(node, key) else { continue };
+                if self.checks_deadlines {
+                    self.check_deadline(world.now, host, version);
+                }
                 let shown = self.shown.entry((host, key)).or_insert(version);
                 // What a host wrote that had been away may go again, wherever it came since.
                 let may_go = self.writes.iter().any(|write| write.forgotten && write.version == *shown);
@@ -57,6 +79,26 @@ impl Oracle {
                 );
                 *shown = version;
             }
+        }
+    }
+
+    /// Asserts that a host's entry is neither a value after its deadline, nor its tombstone before it.
+    fn check_deadline(&self, now: Duration, host: usize, version: Version) {
+        let Some(write) = self.writes.iter().find(|write| write.version.buried() == version.buried()) else {
+            return;
+        };
+        let Some(deadline) = write.deadline else { return };
+        if version.is_tombstone() {
+            let is_due = now + MAX_EXPIRY_ADVANCE >= deadline;
+            assert!(
+                is_due || write.forgotten,
+                "host {host} expired {version} at {now:?}, before {deadline:?}"
+            );
+        } else {
+            assert!(
+                now <= deadline + MAX_EXPIRY_DELAY,
+                "host {host} has {version} at {now:?}, after {deadline:?}"
+            );
         }
     }
 
@@ -83,21 +125,30 @@ impl Oracle {
         self.begins(host);
     }
 
-    /// Whether all hosts have the same, and what must be there is.
+    /// Whether all hosts have the same, and what must be there is. All deadlines have passed by now.
     pub(super) fn judge(&self, world: &World) -> Result<(), String> {
         for key in 0..KEYS {
             let of_key = self.writes.iter().filter(|write| write.key == key);
             let newest = of_key.clone().filter(|write| !write.forgotten).map(|write| write.version).max();
-            let mut values = running(world).map(|(_, node)| node.get(&[key]).map(|value| value.version));
+            let mut values =
+                running(world).map(|(_, node)| version(node, key).filter(|version| !version.is_tombstone()));
             let Some(value) = values.next() else { continue };
             if values.any(|other| other != value) {
                 return Err(format!("hosts differ in key {key}"));
             }
             let right = match value {
-                Some(value) => newest.is_none_or(|newest| value >= newest),
+                Some(value) => {
+                    // A write that was repeated after an absence has another stamp.
+                    let is_permanent = of_key.clone().any(|write| {
+                        write.deadline.is_none()
+                            && (write.version.boot, write.version.content) == (value.boot, value.content)
+                    });
+                    is_permanent && newest.is_none_or(|newest| value >= newest)
+                }
                 None => {
-                    let deleted =
-                        of_key.filter(|write| write.version.is_tombstone()).map(|write| write.version).max();
+                    let deletions =
+                        of_key.filter(|write| write.version.is_tombstone() || write.deadline.is_some());
+                    let deleted = deletions.map(|write| write.version).max();
                     newest.is_none_or(|newest| deleted.is_some_and(|deleted| deleted >= newest))
                 }
             };

@@ -16,6 +16,10 @@ pub(crate) enum Rule {
     ClockOutlivesRestarts,
     /// A write counts as known to others once one of them says so, and not when it was sent.
     PeersAcknowledge,
+    /// Peers and snapshots get the remaining time of a value, and not its whole time to live.
+    TtlCountsDown,
+    /// The time between a snapshot and the restart counts against a time to live.
+    DowntimeCounts,
 }
 
 thread_local! {

@@ -1,11 +1,12 @@
 //! What was deleted since the last snapshot, written as it happens, so that a crash brings no deleted key back.
 //!
 //! A journal is a snapshot without an end. It has no values: what was written since the last snapshot is lost where no peer has it.
+//! It does have the deadline of each write that shortens a key's life, so that the older value expires too.
 
 use std::io::Read;
 
 use super::{
-    SnapshotError, SnapshotReader,
+    SnapshotError, SnapshotPart, SnapshotReader, kind,
     read::SnapshotEntry,
     write::{Block, Snapshot},
 };
@@ -31,28 +32,36 @@ impl Node {
 
     /// Appends what was deleted since the last call.
     pub fn write_journal(&mut self, journal: &mut Journal, output: &mut Vec<u8>) {
-        let mut block = Block::default();
-        for deletion in self.deletions.iter_mut().flat_map(std::mem::take) {
-            let Deletion { key, version: Version { stamp, boot, .. }, is_private } = deletion;
-            let item = Item { key: &key, stamp, boot, value: None, ttl: None };
-            if !block.entries.push(item) {
-                journal.0.add_entries(&block, output);
-                block = Block::default();
-                block.entries.push(item);
+        let deletions = self.deletions.as_mut().map(std::mem::take).unwrap_or_default();
+        for kind in [kind::ENTRIES, kind::DEADLINES] {
+            let mut block = Block::default();
+            for deletion in
+                deletions.iter().filter(|deletion| deletion.lease.is_some() == (kind == kind::DEADLINES))
+            {
+                let Deletion { ref key, version: Version { stamp, boot, .. }, is_private, lease } = *deletion;
+                let ttl = lease.map(|lease| lease.to_ttl(journal.0.began));
+                let item = Item { key, stamp, boot, value: None, ttl };
+                if !block.entries.push(item) {
+                    journal.0.add_items(kind, &block, output);
+                    block = Block::default();
+                    block.entries.push(item);
+                }
+                block.note(boot == self.settings.boot, !is_private);
             }
-            block.note(boot == self.settings.boot, !is_private);
+            journal.0.add_items(kind, &block, output);
         }
-        journal.0.add_entries(&block, output);
     }
 
     /// Deletes again what a journal has, in a node that was restored from the snapshot before it.
-    pub fn apply_journal(&mut self, input: impl Read) -> Result<(), SnapshotError> {
+    pub fn apply_journal(&mut self, now: Now, input: impl Read) -> Result<(), SnapshotError> {
         let mut reader = SnapshotReader::open_journal(input)?;
         while let Some(part) = reader.next_part()? {
             if let Some(header) = part.header(&self.settings.group)? {
                 self.clock.resume_after(header.clock);
             }
-            for SnapshotEntry { item, is_unacknowledged, is_shared } in part.entries()? {
+            let expired = self.apply_deadlines(now, &part)?;
+            for entry in part.entries(now)?.into_iter().chain(expired) {
+                let SnapshotEntry { item, is_unacknowledged, is_shared, .. } = entry;
                 self.clock.resume_after(item.stamp);
                 let (found, version) = (self.store.find(item.key), self.version_of(&item));
                 let is_old = Window::of(item.stamp) <= self.watermark.window
@@ -61,6 +70,7 @@ impl Node {
                     continue;
                 }
                 if !is_shared {
+                    self.record_removal(item.key);
                     if let Some(id) = found {
                         self.expiry.clear(id);
                         self.store.remove(id);
@@ -75,6 +85,26 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    /// Applies the deadlines in a part of a journal to older values. Returns a tombstone for each deadline
+    /// that has passed.
+    pub(super) fn apply_deadlines<'a>(
+        &mut self,
+        now: Now,
+        part: &'a SnapshotPart,
+    ) -> Result<Vec<SnapshotEntry<'a>>, SnapshotError> {
+        let mut entries = part.items(kind::DEADLINES, now)?;
+        for SnapshotEntry { item, .. } in &entries {
+            if let Some(ttl) = item.ttl
+                && let Some(id) = self.store.find_value(item.key)
+                && self.store.entry(id).version.stamp < item.stamp
+            {
+                self.limit_lifetime(now, id, ttl);
+            }
+        }
+        entries.retain(|entry| entry.has_expired);
+        Ok(entries)
     }
 }
 
@@ -128,7 +158,7 @@ mod tests {
         for (is_alone, tombstones) in [(true, 0), (false, 2)] {
             let (snapshot, journal) = written(is_alone);
             let mut node = Node::restore(settings("test", 2), at(3), &*snapshot).unwrap();
-            node.apply_journal(&*journal).unwrap();
+            node.apply_journal(at(3), &*journal).unwrap();
             let found = ["a", "b", "c"].map(|key| node.get(key.as_bytes()).is_some());
             assert_eq!((found, node.status(at(3)).tombstones), ([false, false, true], tombstones));
         }
@@ -139,14 +169,14 @@ mod tests {
         let (snapshot, journal) = written(true);
         for length in 0..journal.len() {
             let mut node = Node::restore(settings("test", 2), at(3), &*snapshot).unwrap();
-            let read = node.apply_journal(&journal[..length]);
+            let read = node.apply_journal(at(3), &journal[..length]);
             assert!(node.get(b"b").is_some(), "{length} bytes: {read:?}");
         }
         let mut node = Node::restore(settings("test", 2), at(3), &*snapshot).unwrap();
         put(&mut node, at(3), "a");
-        node.apply_journal(&*journal).unwrap();
+        node.apply_journal(at(3), &*journal).unwrap();
         assert_eq!([b"a", b"b"].map(|key| node.get(key).is_some()), [true, false]);
-        let error = Node::new(settings("other", 3), at(3)).apply_journal(&*journal).unwrap_err();
+        let error = Node::new(settings("other", 3), at(3)).apply_journal(at(3), &*journal).unwrap_err();
         assert!(matches!(error, SnapshotError::OtherGroup { .. }), "{error}");
     }
 }

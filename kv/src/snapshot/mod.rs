@@ -27,6 +27,8 @@ mod kind {
     pub(super) const HEADER: u8 = 0;
     pub(super) const ENTRIES: u8 = 1;
     pub(super) const END: u8 = 2;
+    /// Only in journals, laid out as `ENTRIES`: writes without their values, and when they expire.
+    pub(super) const DEADLINES: u8 = 3;
 }
 
 /// Entries of a block by their places in it, of which more is to be said. Lists at the end may be missing.

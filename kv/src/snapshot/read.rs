@@ -1,13 +1,17 @@
 //! A node begins with a snapshot, or takes what it lacks from another one.
 
-use std::io::{self, Read};
+use std::{
+    io::{self, Read},
+    ops::Range,
+    time::Duration,
+};
 
 use super::{FORMAT, MAGIC, Places, checksum, kind};
 use crate::{
     clock::{Now, Timestamp},
-    node::{Merged, Node, Pace, Settings},
+    node::{Lease, Merged, Node, Pace, Settings},
     wire::{
-        BATCH, Item, LowWatermark, MAX_FRAME,
+        BATCH, Item, LowWatermark, MAX_FRAME, Ttl,
         bytes::{Malformed, Reader},
     },
 };
@@ -55,18 +59,25 @@ impl Node {
                 node.clock.resume_after(header.clock);
                 node.watermark = header.watermark;
                 has_private = header.has_private;
+                if let Some(covered) = header.covered {
+                    node.continuity.covered = covered;
+                }
             }
-            for entry in part.entries()? {
+            for entry in part.entries(now)? {
                 let item = &entry.item;
                 node.clock.resume_after(item.stamp);
+                let is_private = has_private == Some(true) && !entry.is_shared;
+                if is_private && entry.has_expired {
+                    node.record_removal(item.key);
+                    continue;
+                }
                 let version = node.version_of(item);
                 let id = node.store.set(item.key, version, item.value.unwrap_or_default());
-                // No client could renew it while the process was down, so that its time begins again.
-                node.expiry.set(now, id, item.ttl);
+                node.expiry.set(id, item.ttl.map(|ttl| Lease::new(now, ttl, version)));
                 if entry.is_unacknowledged {
                     node.store.await_acknowledgement(id);
                 }
-                if has_private == Some(true) && !entry.is_shared {
+                if is_private {
                     node.store.set_private(id);
                 }
                 all_unacknowledged &= entry.is_unacknowledged;
@@ -91,7 +102,7 @@ impl Node {
         left: &mut Left,
     ) -> Result<(), SnapshotError> {
         part.header(&self.settings.group)?;
-        for SnapshotEntry { item, is_unacknowledged, .. } in part.entries()? {
+        for SnapshotEntry { item, is_unacknowledged, .. } in part.entries(now)? {
             let version = self.version_of(&item);
             if self.store.find(item.key).is_some_and(|id| self.store.entry(id).version >= version) {
                 continue;
@@ -106,6 +117,9 @@ impl Node {
                 }
             }
         }
+        for tombstone in self.apply_deadlines(now, part)? {
+            self.merge(now, &tombstone.item);
+        }
         Ok(())
     }
 }
@@ -116,6 +130,8 @@ pub(super) struct Header {
     watermark: LowWatermark,
     /// The node had no peers, and its keys are private but for those that are said to be shared. `None`: an earlier release wrote it.
     has_private: Option<bool>,
+    /// The time span whose writes the snapshot has seen. Earlier releases did not write it.
+    covered: Option<Range<u64>>,
 }
 
 pub(super) struct SnapshotEntry<'a> {
@@ -123,6 +139,31 @@ pub(super) struct SnapshotEntry<'a> {
     /// A client of the node wrote it, and no peer had acknowledged it.
     pub(super) is_unacknowledged: bool,
     pub(super) is_shared: bool,
+    /// The value expired after it was saved, and `item` is a tombstone in its place.
+    pub(super) has_expired: bool,
+}
+
+impl<'a> SnapshotEntry<'a> {
+    /// Subtracts the time since `saved_at` from the item's time to live. Only the wall clock can measure it.
+    fn new(mut item: Item<'a>, now: Now, saved_at: Option<u64>) -> Self {
+        let mut has_expired = false;
+        if let Some(ttl) = item.ttl {
+            // Earlier releases saved only the total, which counts from the write.
+            let (remaining, since) =
+                ttl.remaining.zip(saved_at).unwrap_or((ttl.total, item.stamp.milliseconds()));
+            #[cfg(test)]
+            let since = if crate::simulation::Rule::DowntimeCounts.is_broken() { now.wall } else { since };
+            let remaining = remaining.saturating_sub(Duration::from_millis(now.wall.saturating_sub(since)));
+            has_expired = remaining.is_zero();
+            item.ttl = Some(Ttl { remaining: Some(remaining), ..ttl });
+        }
+        if has_expired {
+            // This tombstone is just below the write. It buries all older values, but if this node's clock
+            // is ahead, peers that are still counting keep the value and give it back.
+            item = Item { boot: item.boot.saturating_sub(1), value: None, ttl: None, ..item };
+        }
+        Self { item, is_unacknowledged: false, is_shared: false, has_expired }
+    }
 }
 
 /// Values of a snapshot that a node did not take.
@@ -227,15 +268,21 @@ impl SnapshotPart {
         let clock = Timestamp(reader.wide().map_err(|error| self.damaged(error))?);
         let watermark = LowWatermark::read(&mut reader).map_err(|error| self.damaged(error))?;
         let has_private = reader.byte().ok().map(|byte| byte & 1 != 0);
-        Ok(Some(Header { clock: clock.min(Timestamp::LAST), watermark, has_private }))
+        let covered = reader.wide().and_then(|start| Ok(start..reader.wide()?)).ok();
+        Ok(Some(Header { clock: clock.min(Timestamp::LAST), watermark, has_private, covered }))
     }
 
-    pub(super) fn entries(&self) -> Result<Vec<SnapshotEntry<'_>>, SnapshotError> {
-        let Some(mut reader) = self.of_kind(kind::ENTRIES) else { return Ok(Vec::new()) };
+    pub(super) fn entries(&self, now: Now) -> Result<Vec<SnapshotEntry<'_>>, SnapshotError> {
+        self.items(kind::ENTRIES, now)
+    }
+
+    pub(super) fn items(&self, kind: u8, now: Now) -> Result<Vec<SnapshotEntry<'_>>, SnapshotError> {
+        let Some(mut reader) = self.of_kind(kind) else { return Ok(Vec::new()) };
         let mut items = Item::read_all(&mut reader).map_err(|error| self.damaged(error))?;
         let places = Places::read(&mut reader, items.len()).map_err(|error| self.damaged(error))?;
         Item::read_ttls(&mut reader, &mut items).map_err(|error| self.damaged(error))?;
-        let entry = |item| SnapshotEntry { item, is_unacknowledged: false, is_shared: false };
+        let saved_at = reader.wide().ok();
+        let entry = |item| SnapshotEntry::new(item, now, saved_at);
         let mut entries: Vec<_> = items.into_iter().map(entry).collect();
         places.unacknowledged.into_iter().for_each(|place| entries[place].is_unacknowledged = true);
         places.shared.into_iter().for_each(|place| entries[place].is_shared = true);
@@ -261,17 +308,15 @@ fn read_exactly(input: &mut impl Read, bytes: &mut [u8]) -> Result<(), SnapshotE
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::Condition;
 
-    /// As earlier releases wrote it: without the last byte of the header.
+    /// As earlier releases wrote it: with a header that ends after the low watermark.
     fn of_an_earlier_release(snapshot: &[u8]) -> Vec<u8> {
         let (start, rest) = snapshot.split_at(MAGIC.len() + 2);
         let length = u32::from_le_bytes(rest[..4].try_into().unwrap()) as usize;
         let (header, blocks) = rest[12..].split_at(length);
-        let header = &header[..length - 1];
+        let header = &header[..length - 17];
         let length = (header.len() as u32).to_le_bytes();
         [start, &length, &checksum(1, header).to_le_bytes(), header, blocks].concat()
     }

@@ -11,6 +11,10 @@ use crate::{
 /// A snapshot that is being written.
 #[derive(Debug)]
 pub struct Snapshot {
+    /// Remaining times to live count from this moment.
+    pub(super) began: Now,
+    /// When the node or its predecessors last started without data, in milliseconds since 1970.
+    data_since: u64,
     clock: Timestamp,
     watermark: LowWatermark,
     /// Of a node without peers: which keys are private is in it too.
@@ -37,6 +41,8 @@ impl Node {
     /// What is written by [`Node::write_snapshot`].
     pub fn begin_snapshot(&self, now: Now) -> Snapshot {
         Snapshot {
+            began: now,
+            data_since: self.continuity.covered.start,
             clock: self.clock.shown(now),
             watermark: self.watermark,
             is_alone: self.is_alone(),
@@ -61,7 +67,7 @@ impl Node {
             let mut written = None;
             for id in entries {
                 let key_hash = Some(self.store.key_hash(id));
-                if !block.entries.push(self.item(id)) {
+                if !block.entries.push(self.item(snapshot.began, id)) {
                     snapshot.add_entries(&block, output);
                     if key_hash != written {
                         snapshot.next = key_hash;
@@ -69,7 +75,7 @@ impl Node {
                     }
                     // Of two keys with one hash, to go on from that would miss one or never end.
                     block = Block::default();
-                    block.entries.push(self.item(id));
+                    block.entries.push(self.item(snapshot.began, id));
                 }
                 written = key_hash;
                 self.note_places(id, snapshot, &mut block);
@@ -115,16 +121,25 @@ impl Snapshot {
         payload.wide(self.clock.0);
         self.watermark.write(&mut payload);
         payload.push(self.is_alone.into());
+        payload.wide(self.data_since);
+        payload.wide(self.began.wall);
         self.add_block(&payload, output);
     }
 
-    pub(super) fn add_entries(&mut self, Block { entries, places }: &Block, output: &mut Vec<u8>) {
+    pub(super) fn add_entries(&mut self, block: &Block, output: &mut Vec<u8>) {
+        self.add_items(kind::ENTRIES, block, output);
+    }
+
+    pub(super) fn add_items(&mut self, kind: u8, Block { entries, places }: &Block, output: &mut Vec<u8>) {
         if entries.count() > 0 {
             self.entries += entries.count() as u64;
-            let mut payload = vec![kind::ENTRIES];
+            let mut payload = vec![kind];
             entries.write(&mut payload);
             places.write(&mut payload, entries.has_ttls());
             entries.write_ttls(&mut payload);
+            if entries.has_ttls() {
+                payload.wide(self.began.wall);
+            }
             self.add_block(&payload, output);
         }
     }

@@ -287,8 +287,8 @@ impl Store {
     }
 
     /// Values whose keys are above `after`, in their order.
-    pub(crate) fn after<'a>(&'a self, after: Option<&[u8]>) -> impl Iterator<Item = Entry<'a>> + use<'a> {
-        self.order.after(after, &self.slots).map(|id| self.entry(Id::Value(id)))
+    pub(crate) fn after<'a>(&'a self, after: Option<&[u8]>) -> impl Iterator<Item = Id> + use<'a> {
+        self.order.after(after, &self.slots).map(Id::Value)
     }
 
     /// Some entries but the tombstones up to the low watermark, in the order of the hashes of their keys and from one of these on; and the

@@ -51,7 +51,7 @@ proptest! {
         let (store, model) = fill(&changes);
         prop_assert_eq!(&contents(&store), &model);
         let after = format!("key/{after}").into_bytes();
-        let above: Vec<_> = store.after(Some(&after)).map(|entry| entry.key.to_vec()).collect();
+        let above: Vec<_> = store.after(Some(&after)).map(|id| store.entry(id).key.to_vec()).collect();
         let values = model.iter().filter(|(key, version)| **key > after && is_value(version));
         let expected: Vec<_> = values.map(|(key, _)| key.clone()).collect();
         prop_assert_eq!(above, expected);

@@ -16,11 +16,31 @@ pub(crate) struct Item<'a> {
     /// `None`: a tombstone.
     pub(crate) value: Option<&'a [u8]>,
     /// How long the value lives unless it is renewed. Not part of the entry's own bytes, but of a list behind all entries.
-    pub(crate) ttl: Option<Duration>,
+    pub(crate) ttl: Option<Ttl>,
+}
+
+/// The time to live of a value, as peers and snapshots exchange it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Ttl {
+    /// The duration that the client requested. Earlier releases send and read only this field.
+    pub(crate) total: Duration,
+    /// The time until the value expires. It is relative, so that clock skew does not affect it.
+    pub(crate) remaining: Option<Duration>,
+    /// Stamp and boot of the write that set these bytes. Renewals keep it.
+    pub(crate) origin: Option<(Timestamp, u64)>,
+}
+
+impl Ttl {
+    pub(crate) fn new(total: Duration) -> Self {
+        Self { total, remaining: None, origin: None }
+    }
 }
 
 /// Begins the list of times to live. What newer releases add behind entries begins with another byte.
 const TTLS: u8 = 1;
+
+/// Follows the list of times to live, and begins the remaining time and the origin of each.
+const COUNTDOWNS: u8 = 2;
 
 impl<'a> Item<'a> {
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
@@ -49,11 +69,21 @@ impl<'a> Item<'a> {
     }
 
     pub(crate) fn read_ttls(reader: &mut Reader<'a>, items: &mut [Self]) -> Result<(), Malformed> {
-        if reader.byte() == Ok(TTLS) {
-            for _ in 0..reader.length(items.len())? {
-                let item = items.get_mut(reader.length(MAX_LIST)?).ok_or(Malformed)?;
-                item.ttl = Some(Duration::from_millis(reader.number()?));
+        if reader.byte() != Ok(TTLS) {
+            return Ok(());
+        }
+        let mut ttls = Vec::new();
+        for _ in 0..reader.length(items.len())? {
+            let index = reader.length(MAX_LIST)?;
+            ttls.push((index, Ttl::new(Duration::from_millis(reader.number()?))));
+        }
+        let has_countdowns = reader.byte() == Ok(COUNTDOWNS);
+        for (index, mut ttl) in ttls {
+            if has_countdowns {
+                ttl.remaining = Some(Duration::from_millis(reader.number()?));
+                ttl.origin = Some((Timestamp(reader.wide()?), reader.wide()?));
             }
+            items.get_mut(index).ok_or(Malformed)?.ttl = Some(ttl);
         }
         Ok(())
     }
@@ -72,8 +102,8 @@ impl<'a> From<Entry<'a>> for Item<'a> {
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     count: usize,
-    /// Places of entries, and how long they live.
-    ttls: Vec<(usize, Duration)>,
+    /// Indexes of the entries that expire, with their times to live.
+    ttls: Vec<(usize, Ttl)>,
 }
 
 impl Batch {
@@ -118,12 +148,23 @@ impl Batch {
     }
 
     pub(crate) fn write_ttls(&self, frame: &mut Vec<u8>) {
-        if self.has_ttls() {
-            frame.push(TTLS);
-            frame.number(self.ttls.len() as u64);
-            for (place, ttl) in &self.ttls {
-                frame.number(*place as u64);
-                frame.number(ttl.as_millis() as u64);
+        if !self.has_ttls() {
+            return;
+        }
+        frame.push(TTLS);
+        frame.number(self.ttls.len() as u64);
+        for (index, ttl) in &self.ttls {
+            frame.number(*index as u64);
+            frame.number(ttl.total.as_millis() as u64);
+        }
+        let countdowns: Option<Vec<_>> =
+            self.ttls.iter().map(|(_, ttl)| ttl.remaining.zip(ttl.origin)).collect();
+        if let Some(countdowns) = countdowns {
+            frame.push(COUNTDOWNS);
+            for (remaining, (stamp, boot)) in countdowns {
+                frame.number(remaining.as_millis() as u64);
+                frame.wide(stamp.0);
+                frame.wide(boot);
             }
         }
     }

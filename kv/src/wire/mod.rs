@@ -12,7 +12,7 @@ mod stream;
 mod tests;
 
 pub(crate) use self::{
-    entries::{Batch, Item},
+    entries::{Batch, Item, Ttl},
     frame::{About, Frame, Hello, LowWatermark, Question, Reply, VERSIONS},
     stream::FrameReader,
 };

@@ -90,7 +90,7 @@ fn frames_are_read_as_they_were_written() {
 #[test]
 fn times_to_live_follow_the_entries() {
     let lasting = Item { key: b"k", stamp: Timestamp(5), boot: 6, value: Some(b"v"), ttl: None };
-    let short = Item { ttl: Some(Duration::from_secs(30)), ..lasting };
+    let short = Item { ttl: Some(Ttl::new(Duration::from_secs(30))), ..lasting };
     for encode in [encode::push, encode::give] {
         let (with, without) =
             (encode(CLOCK, 5, &batch(&[lasting, short])), encode(CLOCK, 5, &batch(&[lasting; 2])));
@@ -107,6 +107,19 @@ fn times_to_live_follow_the_entries() {
     }
     let fetched = encode::fetched(CLOCK, 3, WATERMARK, 1, &batch(&[short]));
     assert!(matches!(decoded(&fetched), Frame::Fetched { entries, .. } if entries == [short]));
+}
+
+/// Earlier releases stop reading after the list of times to live.
+#[test]
+fn countdowns_follow_ttls() {
+    let old = Ttl::new(Duration::from_secs(30));
+    let new = Ttl { remaining: Some(Duration::from_millis(9)), origin: Some((Timestamp(3), 4)), ..old };
+    let item = |ttl| Item { key: b"k", stamp: Timestamp(5), boot: 6, value: Some(b"v"), ttl: Some(ttl) };
+    let old_frame = encode::push(CLOCK, 5, &batch(&[item(old)]));
+    let new_frame = encode::push(CLOCK, 5, &batch(&[item(new)]));
+    assert_eq!(new_frame[4..old_frame.len()], old_frame[4..]);
+    assert_eq!(new_frame[old_frame.len()..], [2, 9, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(decoded(&new_frame), Frame::Push { number: 5, entries: vec![item(new)] });
 }
 
 #[test]

@@ -41,7 +41,7 @@ pub(super) fn restore(directory: &Directory, settings: &Settings, now: Now) -> N
     let has_snapshot = node.is_some();
     for path in directory.journals() {
         let node = node.get_or_insert_with(|| Node::new(settings.clone(), now));
-        let read = open(&path).and_then(|file| node.apply_journal(file));
+        let read = open(&path).and_then(|file| node.apply_journal(now, file));
         directory.settle_journal(path, read);
     }
     if let Some(node) = node.as_ref().filter(|_| has_snapshot) {

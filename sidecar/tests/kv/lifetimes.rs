@@ -43,3 +43,28 @@ async fn times_that_no_client_can_keep_are_refused() {
         assert_eq!(response.status, 422, "{line}: {response:?}");
     }
 }
+
+#[tokio::test]
+async fn renewal_wakes_no_watcher() {
+    let ports = [free_port(), free_port()];
+    let stores = ports.map(|port| member(port, &ports, KEY, ""));
+    let put = async |value| stores[0].request("PUT /map?k=a&ttl=1h&wait=1&timeout=1m", "", value).await;
+    let tag = put("1").await.field("ETag").unwrap().to_owned();
+    let mut revisions = Vec::new();
+    for store in &stores {
+        revisions.push(store.request("GET /changes", "", "").await.json()["revision"].clone());
+    }
+    let renewed = put("1").await;
+    assert_eq!((renewed.status, renewed.field("ETag")), (204, Some(&*tag)));
+    for (store, revision) in stores.iter().zip(revisions) {
+        let value =
+            store.request("GET /value?k=a&timeout=50ms", &format!("If-None-Match: {tag}\r\n"), "").await;
+        assert_eq!(value.status, 304);
+        let changes = store.request(&format!("GET /changes?after={revision}&timeout=50ms"), "", "").await;
+        assert_eq!(changes.json()["changes"], serde_json::json!([]));
+        let keys = store.request("GET /keys", "", "").await.json();
+        assert_eq!(keys["keys"][0]["version"], tag.trim_matches('"'));
+    }
+    let changed = stores[1].request("PUT /map?k=a&ttl=1h", &format!("If-Match: {tag}\r\n"), "2").await;
+    assert!(changed.status == 204 && changed.field("ETag") != Some(&*tag), "{changed:?}");
+}

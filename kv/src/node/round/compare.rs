@@ -82,13 +82,14 @@ impl Node {
         } else {
             let key = self.store.entry(id).key.to_vec();
             self.counters.buried += 1;
-            self.replace(Some(id), &key, version.buried(), &[]);
+            self.replace(now, Some(id), &key, version.buried(), &[], None);
         }
     }
 
     /// An entry that was asked for, from a peer whose low watermark is not lower.
     pub(super) fn take(&mut self, now: Now, round: &mut Round, item: &Item<'_>) {
         let watermark = round.watermark.window;
+        let item = &self.apply_countdown(now, item);
         let version = self.version_of(item);
         let current = self.store.find(item.key);
         if let Some(id) = current {
@@ -112,8 +113,7 @@ impl Node {
         if self.has_room(item, current, limit) {
             round.useful = now.monotonic;
             self.clock.absorb(now, item.stamp);
-            let id = self.replace(current, item.key, version, item.value.unwrap_or_default());
-            self.expiry.set(now, id, item.ttl);
+            let id = self.replace(now, current, item.key, version, item.value.unwrap_or_default(), item.ttl);
             if !round.adopting {
                 self.note_late(now, id);
             }

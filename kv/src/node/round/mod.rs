@@ -221,7 +221,7 @@ impl Node {
             let key_hashes: Vec<u64> = round.fetch.iter().rev().take(QUESTIONS).copied().collect();
             encode::fetch(clock, number, &key_hashes)
         } else if exchange && !round.give.is_empty() {
-            encode::give(clock, number, &self.next_gifts(&mut round))
+            encode::give(clock, number, &self.next_gifts(now, &mut round))
         } else if !round.differing.is_empty() {
             while round.asked.len() < QUESTIONS
                 && let Some(Part::Differs(prefix)) = round.differing.last().copied()
@@ -241,11 +241,11 @@ impl Node {
     }
 
     /// Of each key what it has by now, which may be newer than what was found.
-    fn next_gifts(&self, round: &mut Round) -> Batch {
+    fn next_gifts(&self, now: Now, round: &mut Round) -> Batch {
         let mut batch = Batch::default();
         'full: while let Some(key_hash) = round.give.last() {
             for id in self.store.below(Prefix::of_key(*key_hash), round.watermark.window) {
-                let item = self.item(id);
+                let item = self.item(now, id);
                 if !batch.push(item) {
                     break 'full;
                 }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// What is waited for. At `until` the response is sent in any case.
 pub(super) enum Later {
     /// A write that so many peers are to have. `status` is that of the write.
-    Holders { version: Version, wanted: usize, status: StatusCode, until: Instant },
+    Holders { version: Version, etag: Version, wanted: usize, status: StatusCode, until: Instant },
     /// Another value of a key than the client knows, once the store has what its peers have: until then it may be an older one. A client
     /// that knows none waits for the first, whichever it is.
     Value { key: String, known: Option<Version>, until: Instant },

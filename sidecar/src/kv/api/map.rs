@@ -166,12 +166,13 @@ impl Api {
             Ok(written) => {
                 self.local.notify();
                 let status = if written.created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
-                reply.version = Some(written.version);
+                let etag = written.visible_version;
+                reply.version = Some(etag);
                 if let Some(holders) = holders {
                     let until = Instant::now() + timeout.unwrap_or(WAIT);
                     let version = written.version;
                     self.local.node().spread(self.local.now(), key.as_bytes(), version, holders);
-                    return Handled::Later(Later::Holders { version, wanted: holders, status, until });
+                    return Handled::Later(Later::Holders { version, etag, wanted: holders, status, until });
                 }
                 reply.empty(status);
             }

@@ -18,9 +18,9 @@ impl Later {
     pub(super) async fn respond(self, api: &Rc<Api>, mut reply: Reply<'_>) {
         let local = &api.local;
         match self {
-            Self::Holders { version, wanted, status, until } => {
+            Self::Holders { version, etag, wanted, status, until } => {
                 let enough = local.until(|node| (node.holders(version) >= wanted).then_some(()));
-                reply.version = Some(version);
+                reply.version = Some(etag);
                 if in_time(api, until, enough).await {
                     return reply.empty(status);
                 }
