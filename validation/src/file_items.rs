@@ -2,7 +2,7 @@
 
 use crds::config::{FileItem, FileItemSettings, Files, LARGEST_FILE, LONGEST_START_TIMEOUT, MAX_KEY, Reload};
 
-use super::{Problem, at::At};
+use super::{Problem, at::At, template_check};
 
 pub(super) fn check(files: &Files) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -47,6 +47,13 @@ fn item(item: &FileItem, at: &mut At<'_>) {
         if value.source().is_none() {
             let message = format!("the value {} does not have exactly one source", value.name);
             at.item("template.values", index).wrong(message, "write exactly one of key and the others");
+        }
+    }
+    if let Some(template) = &item.template {
+        let names: Vec<&str> = template.values.iter().map(|value| value.name.as_str()).collect();
+        if let Err(fault) = template_check::check(&template.text, &names) {
+            let message = format!("line {} of the template can never render: {}", fault.line, fault.cause);
+            at.field("template.text").wrong(message, fault.remedy);
         }
     }
     // In characters, as API servers count.

@@ -23,6 +23,8 @@ mod shape;
 mod sockets;
 mod sources;
 mod stack;
+mod template_check;
+pub mod template_environment;
 mod texts;
 mod unknown;
 mod validator;

@@ -193,7 +193,9 @@ impl ManagedFile {
         match self.item.source() {
             Some(FileSource::Key(key)) => source::key(self.values.as_ref(), key),
             Some(FileSource::File(path)) => source::file(path, self.item.settings.max_size.bytes()),
-            Some(FileSource::Template(template)) => template::contents(template, self.values.as_ref()),
+            Some(FileSource::Template(template)) => {
+                template::contents(template, self.values.as_ref(), self.item.settings.max_size.bytes())
+            }
             None => stream::pending().boxed(),
         }
     }

@@ -11,3 +11,4 @@ files:
   - {key: /a, path: e, reload: {signal: HUP}}
   - {key: /a, path: f, reload: {signal: HUP, process: nginx, url: "http://127.0.0.1/"}}
   - {file: /a, path: g/}
+  - {path: h, template: {text: "a\n{{ pasword }}", values: [{name: password, key: /a}]}}

@@ -1,0 +1,134 @@
+//! The template language: Jinja with this project's filters and limits. Checking and rendering both use it.
+
+use std::{
+    fmt::{self, Write},
+    io, panic,
+    sync::Arc,
+    thread,
+};
+
+use minijinja::{
+    AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, escape_formatter, filters,
+    syntax::SyntaxConfig,
+    value::{Rest, Value, ValueOrKwargs},
+};
+
+/// The work budget of one rendering. A unit pays for one instruction, or for [`BYTES_PER_FUEL`] of data.
+const FUEL: u64 = 1_000_000;
+const BYTES_PER_FUEL: u64 = 64;
+
+/// The parser and the compiler recurse once for each operator of an expression.
+const STACK_BYTES: usize = 64 << 20;
+
+/// Filters that check the size of their result against the remaining fuel before they allocate it.
+const EXPANDING_FILTERS: [&str; 4] = ["format", "indent", "join", "replace"];
+
+/// Other filters that turn a list or a map into text, which can be far larger than the value in memory.
+const FORMATTING_FILTERS: [&str; 11] =
+    ["capitalize", "e", "escape", "lower", "pprint", "safe", "string", "title", "tojson", "trim", "upper"];
+
+/// Returns the environment for templates whose filters may process texts of up to `max_value_bytes`.
+pub fn environment(max_value_bytes: u64) -> Result<Environment<'static>, Error> {
+    let mut environment = Environment::new();
+    environment.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build()?);
+    environment.set_undefined_behavior(UndefinedBehavior::Strict);
+    // The text is no HTML, whatever is in it.
+    environment.set_auto_escape_callback(|_| AutoEscape::None);
+    environment.set_fuel(Some(FUEL));
+    environment.set_formatter(move |output, state, value| {
+        check_size(std::slice::from_ref(value), max_value_bytes)?;
+        escape_formatter(output, state, value)
+    });
+    for (names, fuel) in
+        [(&EXPANDING_FILTERS[..], max_value_bytes / BYTES_PER_FUEL), (&FORMATTING_FILTERS, FUEL)]
+    {
+        let builtins = Arc::new(builtins(fuel)?);
+        for &name in names {
+            let builtins = Arc::clone(&builtins);
+            environment.add_filter(name, move |state: &State, args: Rest<ValueOrKwargs>| {
+                apply_bounded(&builtins, state, name, &args.into_values(), max_value_bytes)
+            });
+        }
+    }
+    let encode_path = move |state: &State, value: &Value| -> Result<String, Error> {
+        require_defined(state, value)?;
+        check_size(std::slice::from_ref(value), max_value_bytes / 3)?;
+        filters::urlencode(value)
+    };
+    environment.add_filter("urlencode_path", encode_path);
+    // Jinja leaves the slash as it is, which ends the authority of a URL in the middle of a password.
+    environment.add_filter("urlencode", move |state: &State, value: &Value| {
+        encode_path(state, value).map(|text| text.replace('/', "%2F"))
+    });
+    environment.add_filter("from_json", from_json);
+    Ok(environment)
+}
+
+/// Runs `work` on a stack that is large enough for every template that passes the check.
+pub fn with_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work)?;
+        Ok(thread.join().unwrap_or_else(|payload| panic::resume_unwind(payload)))
+    })
+}
+
+/// Returns an environment with the unchanged filters, and an empty template for each kind of escaping.
+fn builtins(fuel: u64) -> Result<Environment<'static>, Error> {
+    let mut builtins = Environment::new();
+    builtins.set_undefined_behavior(UndefinedBehavior::Strict);
+    builtins.set_fuel(Some(fuel));
+    for name in [".txt", ".html", ".json"] {
+        builtins.add_template(name, "")?;
+    }
+    Ok(builtins)
+}
+
+/// Applies a built-in filter unless its arguments or its result would be too large.
+fn apply_bounded(
+    builtins: &Environment<'_>,
+    state: &State,
+    name: &str,
+    args: &[Value],
+    mut max_bytes: u64,
+) -> Result<Value, Error> {
+    if let ("tojson", [value, options @ ..]) = (name, args) {
+        require_defined(state, value)?;
+        let indent =
+            |option: &Value| option.as_usize().or_else(|| option.get_attr("indent").ok()?.as_usize());
+        max_bytes /= options.iter().find_map(indent).unwrap_or(1).max(1) as u64;
+    }
+    check_size(args, max_bytes)?;
+    let template = builtins.get_template(match state.auto_escape() {
+        AutoEscape::Html => ".html",
+        AutoEscape::Json => ".json",
+        _ => ".txt",
+    })?;
+    let mut inner = template.new_state();
+    let result = inner.apply_filter(name, args)?;
+    state.consume_fuel(inner.fuel_levels().map_or(0, |(consumed, _)| consumed))?;
+    Ok(result)
+}
+
+/// Fails for an unknown name or field, which some filters would turn into an empty text or `null`.
+fn require_defined(state: &State, value: &Value) -> Result<(), Error> {
+    if value.is_undefined() { filters::string(state, value).map(drop) } else { Ok(()) }
+}
+
+/// Fails if the values have more than `max_bytes` as text. It does not allocate that text.
+fn check_size(values: &[Value], max_bytes: u64) -> Result<(), Error> {
+    struct Budget(u64);
+
+    impl Write for Budget {
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            self.0 = self.0.checked_sub(text.len() as u64).ok_or(fmt::Error)?;
+            Ok(())
+        }
+    }
+
+    let mut budget = Budget(max_bytes);
+    values.iter().try_for_each(|value| write!(budget, "{value}")).map_err(|_| ErrorKind::OutOfFuel.into())
+}
+
+fn from_json(text: &str) -> Result<Value, Error> {
+    serde_json::from_str(text).map_err(|_| Error::new(ErrorKind::CannotDeserialize, "it is not JSON"))
+}
