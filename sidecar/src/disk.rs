@@ -27,7 +27,7 @@ use crate::clock::since_epoch;
 
 /// How names of files that are being written begin. No user's file is called so: the kubelet does the same. They end in nothing that
 /// programs look for which read all files of a kind.
-const UNFINISHED: &str = "..new-";
+pub const UNFINISHED: &str = "..new-";
 /// Nothing is written for longer than this.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 /// Longer names would be too long with what distinguishes them.

@@ -99,7 +99,12 @@ impl StateDir {
     }
 
     pub fn load_files(&self) -> Vec<(String, FilePath)> {
-        self.load(FILES).and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+        let files: Vec<(String, String)> =
+            self.load(FILES).and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        files
+            .into_iter()
+            .filter_map(|(directory, path)| Some((directory, FilePath::from_names(path)?)))
+            .collect()
     }
 
     /// What the clock of the key-value store does not reach before it is saved again, in milliseconds since 1970.

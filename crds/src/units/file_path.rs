@@ -6,8 +6,10 @@ use crate::schema;
 const PATTERN: &str = r"^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$";
 /// Leaves room for what a name gets in front while its file is written.
 const MAX_LENGTH: usize = 200;
+/// The longest name that Linux file systems accept, in bytes.
+const MAX_NAME_BYTES: usize = 255;
 
-/// A relative path of plain names, which cannot lead out of its directory.
+/// A relative path that cannot lead out of its directory. A configuration may contain only plain names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FilePath(String);
 
@@ -17,9 +19,17 @@ impl FilePath {
         self.0.ends_with('/')
     }
 
-    /// The path of a file in this directory, if it can be called so.
+    /// Returns the path of a file with any names that a file system accepts, except `.` and `..`.
+    pub fn from_names(path: String) -> Option<Self> {
+        let is_name = |name: &str| {
+            !matches!(name, "" | "." | "..") && name.len() <= MAX_NAME_BYTES && !name.contains('\0')
+        };
+        path.split('/').all(is_name).then_some(Self(path))
+    }
+
+    /// Returns the path of a file below this directory, if a file can have that name.
     pub fn file(&self, name: &str) -> Option<Self> {
-        format!("{self}{name}").parse().ok().filter(|path: &Self| !path.is_directory())
+        Self::from_names(format!("{self}{name}"))
     }
 
     /// The directories on the way, outermost first, and the name of the file.
@@ -96,6 +106,6 @@ mod tests {
         assert!(path("a").is_above(&path("a/")) && !path("a/").is_above(&path("a/b")));
         let file = |name| path("a/").file(name).map(|file| file.to_string());
         assert_eq!((file("b"), file("b/c")), (Some("a/b".to_owned()), Some("a/b/c".to_owned())));
-        assert_eq!(["", "b/", "/b", "../b", "ä"].map(file), [const { None }; 5]);
+        assert_eq!(["", "b/", "/b", "../b", "b/./c"].map(file), [const { None }; 5]);
     }
 }

@@ -1,6 +1,9 @@
 //! A directory with a file for each key that begins the same way: the store's list of keys -> files to follow.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use crds::{
     config::{FileItem, FileItemSettings},
@@ -18,6 +21,10 @@ use super::{
     source::NO_STORE,
     state::{ManagedFile, State},
 };
+use crate::{
+    disk::UNFINISHED,
+    kv::{KnownKey, Listing},
+};
 
 /// Files of one directory.
 const MOST: usize = 1000;
@@ -25,13 +32,20 @@ const MOST: usize = 1000;
 /// Keys that are listed for them. Some may have names that no file can have.
 const MOST_LISTED: usize = 4 * MOST;
 
+/// Keys that a report names for each reason why they have no file.
+const MAX_EXAMPLES: usize = 10;
+
 pub(super) struct Directory {
     pub(super) entry: Arc<ManagedFile>,
-    keys: BoxStream<'static, Arc<[String]>>,
+    keys: BoxStream<'static, Listing>,
     /// The store has said which keys there are.
     is_listed: bool,
     /// Before that, the files that were there.
     files: Vec<Arc<ManagedFile>>,
+    /// Files that were on disk at the start, by their keys, until the store lists the key or reports it deleted.
+    orphans: HashMap<String, FilePath>,
+    /// Former orphans whose keys were deleted, until the supervisor removes them.
+    deleted: Vec<FilePath>,
     /// Why keys have no file.
     left_out: Option<String>,
     /// Notified of files that go. It lives for as long as the directory, which may lose its last file.
@@ -66,19 +80,49 @@ impl Directory {
         present: &[(String, FilePath)],
     ) -> Self {
         let keys = stream::pending().boxed();
-        let mut directory =
-            Self { entry, keys, is_listed: false, files: Vec::new(), left_out: None, application };
+        let mut directory = Self {
+            entry,
+            keys,
+            is_listed: false,
+            files: Vec::new(),
+            orphans: HashMap::new(),
+            deleted: Vec::new(),
+            left_out: None,
+            application,
+        };
         let present = present.iter().filter(|(target, path)| directory.holds(target, path));
         directory.files = present.filter_map(|(_, path)| directory.present(path)).collect();
+        let known = directory.find_orphans();
         let ManagedFile { values, item, state, .. } = &*directory.entry;
         match (values, &item.settings.key) {
             (Some(values), Some(prefix)) => {
-                let known = directory.files.iter().filter_map(|file| file.item.settings.key.clone());
-                directory.keys = values.list(prefix, known.collect(), MOST_LISTED);
+                directory.keys = values.list(prefix, known, MOST_LISTED);
             }
             _ => state.send_modify(|state| state.problem = Some(NO_STORE.to_owned())),
         }
         directory
+    }
+
+    /// Collects the files of an earlier run, and returns their keys.
+    fn find_orphans(&mut self) -> Arc<[KnownKey]> {
+        let target = &self.entry.target;
+        let recorded = self.files.iter().map(|file| (file.path().clone(), target.modified(file.path())));
+        // Without a record a file may be another program's, so its age says nothing about the key.
+        let scanned = target.scan(self.entry.path(), MOST_LISTED).into_iter().map(|path| (path, None));
+        let mut known = Vec::new();
+        for (path, existed_at) in recorded.chain(scanned) {
+            if let Some(key) = self.key(&path)
+                && self.orphans.insert(key.clone(), path).is_none()
+            {
+                known.push(KnownKey { key, existed_at });
+            }
+        }
+        known.into()
+    }
+
+    /// Returns the files of an earlier run whose keys have turned out to be deleted, each once.
+    pub(super) fn take_deleted(&mut self) -> Vec<FilePath> {
+        std::mem::take(&mut self.deleted)
     }
 
     /// Its files, once they are known.
@@ -105,7 +149,7 @@ impl Directory {
         let made = self.entry.target.make(self.entry.path()).err();
         let stale = || {
             stale.map(|path| {
-                format!("{path} and perhaps others have no key, and stay since they had one before the start")
+                format!("{path} and perhaps others have no key, and stay because the store may have lost it")
             })
         };
         let problem = made.as_ref().map(|error| format!("it cannot be made ({error})"));
@@ -117,7 +161,11 @@ impl Directory {
 
     async fn changed(&mut self) {
         match self.keys.next().await {
-            Some(keys) => self.list(&keys),
+            Some(Listing { keys, deleted }) => {
+                self.deleted.extend(deleted.iter().filter_map(|key| self.orphans.remove(key)));
+                self.orphans.retain(|key, _| keys.binary_search(key).is_err());
+                self.list(&keys);
+            }
             None => pending().await,
         }
     }
@@ -133,35 +181,44 @@ impl Directory {
         files.retain(|file| is_there(file) && paths.take(file.path()));
         files.truncate(MOST);
         let known: HashSet<FilePath> = files.iter().map(|file| file.path().clone()).collect();
-        let (mut unfit, mut blocked, mut surplus) = (None, None, None);
+        let (mut unfit, mut blocked, mut surplus) = (Vec::new(), Vec::new(), Vec::new());
         for key in keys {
             let path = key.strip_prefix(prefix).and_then(|name| settings.path.file(name));
+            let path = path.filter(|path| !path.as_str().split('/').any(|name| name.starts_with(UNFINISHED)));
             match path {
-                None => unfit = unfit.or(Some(key)),
+                None => unfit.push(key),
                 Some(path) if known.contains(&path) => {}
-                Some(_) if files.len() >= MOST => surplus = surplus.or(Some(key)),
+                Some(_) if files.len() >= MOST => surplus.push(key),
                 Some(path) if paths.take(&path) => files.push(Arc::new(self.file(key, path))),
-                Some(_) => blocked = blocked.or(Some(key)),
+                Some(_) => blocked.push(key),
             }
         }
-        self.left_out = match (unfit, blocked, surplus) {
-            (Some(key), ..) => Some(format!("keys are left out whose names no file can have, such as {key}")),
-            (_, Some(key), _) => Some(format!(
-                "keys are left out because one name would be a file and a directory, such as {key}"
-            )),
-            (.., Some(key)) => {
-                Some(format!("it has {MOST} files, which is the most; keys are left out, such as {key}"))
-            }
-            _ => None,
+        let reasons = [
+            ("keys are left out whose names no file can have".to_owned(), unfit),
+            ("keys are left out because one name would be a file and a directory".to_owned(), blocked),
+            (format!("it has {MOST} files, which is the most; keys are left out"), surplus),
+        ];
+        let describe = |(reason, keys): &(String, Vec<&String>)| {
+            let examples: Vec<&str> = keys.iter().take(MAX_EXAMPLES).map(|key| key.as_str()).collect();
+            (!keys.is_empty()).then(|| format!("{reason}, such as {}", examples.join(", ")))
         };
+        let reasons: Vec<String> = reasons.iter().filter_map(describe).collect();
+        let left_out = (!reasons.is_empty()).then(|| reasons.join("; "));
+        if let Some(reason) = left_out.as_ref().filter(|_| left_out != self.left_out) {
+            tracing::warn!(directory = %self.entry.path(), reason, "some keys have no file");
+        }
+        self.left_out = left_out;
         (self.files, self.is_listed) = (files, true);
     }
 
     /// A file that is there, with the key that it must have.
     fn present(&self, path: &FilePath) -> Option<Arc<ManagedFile>> {
+        Some(Arc::new(self.file(&self.key(path)?, path.clone())))
+    }
+
+    fn key(&self, path: &FilePath) -> Option<String> {
         let name = path.as_str().strip_prefix(self.entry.path().as_str())?;
-        let key = format!("{}{name}", self.entry.item.settings.key.as_ref()?);
-        Some(Arc::new(self.file(&key, path.clone())))
+        Some(format!("{}{name}", self.entry.item.settings.key.as_ref()?))
     }
 
     fn file(&self, key: &str, path: FilePath) -> ManagedFile {

@@ -20,7 +20,7 @@ use tokio::{
 
 pub(super) use crate::watched_file::POLL;
 use crate::{
-    kv::{Ended, Store},
+    kv::{Ended, KnownKey, Listing, Store},
     watched_file::{StableReader, Version, open, shown},
 };
 
@@ -34,7 +34,7 @@ pub trait Values: Send + Sync + 'static {
 
     /// Up to `most` keys with a prefix now, and after each change, in order. The `known` ones and those that were listed before stay for as long as
     /// they are there, however many others come.
-    fn list(&self, prefix: &str, known: Arc<[String]>, most: usize) -> BoxStream<'static, Arc<[String]>>;
+    fn list(&self, prefix: &str, known: Arc<[KnownKey]>, most: usize) -> BoxStream<'static, Listing>;
 }
 
 impl Values for Store {
@@ -44,7 +44,7 @@ impl Values for Store {
         values.map(|value| value.map(Bytes::from_owner)).boxed()
     }
 
-    fn list(&self, prefix: &str, known: Arc<[String]>, most: usize) -> BoxStream<'static, Arc<[String]>> {
+    fn list(&self, prefix: &str, known: Arc<[KnownKey]>, most: usize) -> BoxStream<'static, Listing> {
         let (store, prefix) = (self.clone(), prefix.to_owned());
         versions(async move { store.list(&prefix, known, most).await })
     }

@@ -110,7 +110,7 @@ impl ManagedFile {
     pub(super) fn problem(&self) -> Option<String> {
         let State { present, problem, .. } = &*self.state.borrow();
         let path = self.path();
-        match (present, problem) {
+        let line = match (present, problem) {
             (true, None) => None,
             (true, Some(reason)) if path.is_directory() => {
                 Some(format!("directory {path} is not complete: {reason}"))
@@ -118,7 +118,9 @@ impl ManagedFile {
             (true, Some(reason)) => Some(format!("file {path} is kept as it was: {reason}")),
             (false, Some(reason)) => Some(format!("file {path} is missing: {reason}")),
             (false, None) => Some(format!("file {path} is missing: {UNKNOWN}")),
-        }
+        };
+        // Keys may contain line breaks.
+        line.map(|line| line.replace(char::is_control, "\u{fffd}"))
     }
 }
 

@@ -128,11 +128,21 @@ impl Supervisor {
         files
     }
 
-    /// Removes what was wanted before, and remembers what is now. In a directory only that goes whose key was there since the start.
+    /// Removes what was wanted before, and remembers what is now. A file in a directory goes only if its key was
+    /// there since the start, or the store reports it deleted.
     fn remove_others(&mut self, files: &[Arc<ManagedFile>]) {
         let mut wanted: Vec<_> =
             files.iter().map(|file| (file.target.to_string(), file.path().clone())).collect();
-        let before = self.kept.take().unwrap_or_default();
+        let mut before = self.kept.take().unwrap_or_default();
+        for directory in &mut self.directories {
+            for path in directory.take_deleted() {
+                let file = (directory.entry.target.to_string(), path);
+                self.unseen.remove(&file);
+                if !before.contains(&file) {
+                    before.push(file);
+                }
+            }
+        }
         let known: HashSet<_> = wanted.iter().cloned().collect();
         self.unseen.retain(|file| !known.contains(file));
         for file @ (target, path) in before.iter().filter(|file| !known.contains(file)) {

@@ -4,9 +4,10 @@ use std::{
     collections::HashSet,
     ffi::OsStr,
     fmt,
-    fs::File,
+    fs::{self, File},
     io::{self, Read, Write},
     path::{Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 
 use crds::units::{FileMode, FilePath};
@@ -52,6 +53,33 @@ impl TargetDirectory {
     /// By what the version that is there is known, if there is one.
     pub(super) fn stamp(&self, path: &FilePath) -> Option<Stamp> {
         self.parent(path).ok()?.stamp(path.split().1).ok()?
+    }
+
+    /// Returns when a file was last written, in milliseconds since 1970.
+    pub(super) fn modified(&self, path: &FilePath) -> Option<u64> {
+        let modified = fs::symlink_metadata(self.0.join(path.as_str())).ok()?.modified().ok()?;
+        modified.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+    }
+
+    /// Returns the regular files below a directory, from up to `max_entries` directory entries.
+    pub(super) fn scan(&self, directory: &FilePath, max_entries: usize) -> Vec<FilePath> {
+        let mut files = Vec::new();
+        let mut pending = vec![directory.to_string()];
+        let mut budget = max_entries;
+        while let Some(parent) = pending.pop() {
+            for entry in fs::read_dir(self.0.join(&parent)).into_iter().flatten().flatten().take(budget) {
+                budget -= 1;
+                let (Ok(name), Ok(kind)) = (entry.file_name().into_string(), entry.file_type()) else {
+                    continue;
+                };
+                if kind.is_dir() {
+                    pending.push(format!("{parent}{name}/"));
+                } else if kind.is_file() {
+                    files.extend(FilePath::from_names(format!("{parent}{name}")));
+                }
+            }
+        }
+        files
     }
 
     /// Replaces a file once `accept`, which gets the path of a new version by the same name, has found it to be good. The file keeps
@@ -141,10 +169,7 @@ impl fmt::Display for TargetDirectory {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        fs,
-        os::unix::fs::{MetadataExt, PermissionsExt, symlink},
-    };
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
     use super::*;
 

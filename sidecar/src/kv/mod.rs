@@ -33,3 +33,4 @@ pub use service::{KvError, Listener, Prepared, Service};
 pub use settings::check;
 pub use status::{Peers, State, Status};
 pub use store::{Ended, Store};
+pub use thread::{KnownKey, Listing};

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use ::kv::WriteError;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::thread::Command;
+use super::thread::{Command, KnownKey, Listing};
 
 /// Reads and writes from any thread. Clones share the store; it ends without waiting for them.
 #[derive(Debug, Clone)]
@@ -64,9 +64,9 @@ impl Store {
     pub async fn list(
         &self,
         prefix: &str,
-        known: Arc<[String]>,
+        known: Arc<[KnownKey]>,
         most: usize,
-    ) -> Result<watch::Receiver<Arc<[String]>>, Ended> {
+    ) -> Result<watch::Receiver<Listing>, Ended> {
         self.call(|reply| Command::List { prefix: prefix.into(), known, most, reply }).await
     }
 

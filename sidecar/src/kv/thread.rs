@@ -35,6 +35,23 @@ const LISTING: Duration = Duration::from_millis(100);
 type Value = Option<Arc<[u8]>>;
 type Keys = Arc<[String]>;
 
+/// A key that the caller may have copied before this store started.
+#[derive(Debug, Clone)]
+pub struct KnownKey {
+    pub key: String,
+    /// When the store had the key for certain, in milliseconds since 1970.
+    pub existed_at: Option<u64>,
+}
+
+/// The keys with a prefix.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listing {
+    /// The keys that have values, in order.
+    pub keys: Keys,
+    /// The known keys that were deleted or have expired. The store may have lost other missing keys.
+    pub deleted: Keys,
+}
+
 /// What other threads ask of the store.
 pub(super) enum Command {
     /// Serve the clients that come here.
@@ -68,10 +85,10 @@ pub(super) enum Command {
     List {
         prefix: Box<str>,
         /// Those that are reported before all others.
-        known: Keys,
+        known: Arc<[KnownKey]>,
         /// How many keys are reported at most.
         most: usize,
-        reply: oneshot::Sender<watch::Receiver<Keys>>,
+        reply: oneshot::Sender<watch::Receiver<Listing>>,
     },
 }
 
@@ -324,23 +341,34 @@ fn keys(node: &Node, prefix: &str, listed: &[String], most: usize) -> Keys {
 async fn list(
     local: Rc<Local>,
     prefix: Box<str>,
-    known: Keys,
+    known: Arc<[KnownKey]>,
     most: usize,
-    mut reply: oneshot::Sender<watch::Receiver<Keys>>,
+    mut reply: oneshot::Sender<watch::Receiver<Listing>>,
 ) {
     let is_ready = |node: &mut Node| node.readiness().is_ready().then_some(());
     tokio::select! {
         () = local.until_changed(&prefix, is_ready) => {}
         () = reply.closed() => return,
     }
-    let (sender, receiver) = watch::channel(keys(&local.node(), &prefix, &known, most));
+    let listing = |listed: &[String]| {
+        let node = local.node();
+        let now = local.now();
+        let deleted =
+            known.iter().filter(|known| node.was_deleted(now, known.key.as_bytes(), known.existed_at));
+        Listing {
+            keys: keys(&node, &prefix, listed, most),
+            deleted: deleted.map(|known| known.key.clone()).collect(),
+        }
+    };
+    let known_keys: Vec<String> = known.iter().map(|known| known.key.clone()).collect();
+    let (sender, receiver) = watch::channel(listing(&known_keys));
     drop(reply.send(receiver));
     let watcher = local.watch(&prefix);
     loop {
         let changed = watcher.changed();
-        let listed = Arc::clone(&sender.borrow());
+        let listed = sender.borrow().clone();
         let is_ready = local.node().readiness().is_ready();
-        let now = if is_ready { keys(&local.node(), &prefix, &listed, most) } else { listed };
+        let now = if is_ready { listing(&listed.keys) } else { listed };
         sender.send_if_modified(|listed| {
             let is_new = *listed != now;
             *listed = now;

@@ -6,14 +6,14 @@ use std::{
     rc::Rc,
 };
 
-use ::kv::Node;
+use ::kv::{Node, Readiness};
 use tokio::sync::{Notify, futures::Notified};
 
 #[derive(Default)]
 pub(super) struct Watchers {
     waiting: RefCell<Waiting>,
-    /// The last revision that watchers were notified of, and whether the node was ready then.
-    notified: Cell<(u64, bool)>,
+    /// The last revision that watchers were notified of, and the readiness of the node then.
+    notified: Cell<(u64, Option<Readiness>)>,
 }
 
 #[derive(Default)]
@@ -45,9 +45,9 @@ impl Watchers {
         Watcher { watchers: self, prefix, notify }
     }
 
-    /// Wakes those whose keys have changed since the last call; and all if that is not known, or if the node has become ready.
+    /// Wakes those whose keys have changed since the last call; and all if that is not known, or if its readiness has changed.
     pub(super) fn notify(&self, node: &Node) {
-        let now = (node.revision(), node.readiness().is_ready());
+        let now = (node.revision(), Some(node.readiness()));
         let before = self.notified.replace(now);
         let waiting = self.waiting.borrow();
         if now == before || waiting.by_prefix.is_empty() {

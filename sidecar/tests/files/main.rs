@@ -185,3 +185,43 @@ fn a_key_of_the_store_becomes_a_file_that_follows_it() {
     assert_eq!(conf(&["get", "/services/order"]), (Some(0), "{}".to_owned(), String::new()));
     assert_eq!(conf(&["get", "/none"]).0, Some(3));
 }
+
+#[test]
+fn removes_file_deleted_while_stopped() {
+    let place = tempfile::tempdir().unwrap();
+    let file = |name: &str| place.path().join("up.d").join(name);
+    let port = free_port();
+    let address = format!("127.0.0.1:{port}");
+    let kv = json!({"port": port, "snapshot": {"directory": place.path().join("snapshots")}});
+    let files =
+        json!({"directory": place.path(), "startTimeout": "0s", "items": [{"key": "/up/", "path": "up.d/"}]});
+    let start = |config: Value| {
+        let sidecar = Sidecar::start(&[]);
+        sidecar.write(&config.to_string());
+        sidecar.wait_ready();
+        sidecar
+    };
+    let conf = |arguments: &[&str]| run(&[&["conf"], arguments, &["--address", &address]].concat()).0;
+
+    let mut sidecar = start(json!({"kv": kv, "files": files}));
+    for name in ["kept", "10.0.0.1:80"] {
+        assert_eq!(conf(&["put", "-i", "/dev/null", &format!("/up/{name}")]), Some(0));
+        retry(name, || file(name).exists().then_some(()));
+    }
+    assert_eq!(sidecar.terminate(), Some(0));
+
+    let sidecar = start(json!({"kv": kv}));
+    assert_eq!(conf(&["delete", "/up/10.0.0.1:80"]), Some(0));
+    retry("the journal", || {
+        let mut entries = fs::read_dir(place.path().join("snapshots")).unwrap().flatten();
+        entries.find(|entry| {
+            entry.file_name().to_string_lossy().starts_with("kv.journal.")
+                && entry.metadata().unwrap().len() > 0
+        })
+    });
+    drop(sidecar);
+
+    let _sidecar = start(json!({"kv": kv, "files": files}));
+    retry("the removal", || (!file("10.0.0.1:80").exists()).then_some(()));
+    assert!(file("kept").exists());
+}

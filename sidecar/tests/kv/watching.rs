@@ -104,10 +104,10 @@ async fn other_threads_read_write_and_watch_too() {
     assert_eq!(handle.get("a").await.unwrap().as_deref(), Some(b"2".as_slice()));
     assert_eq!(store.request("GET /value?k=a", "", "").await.body, "2");
     let mut listed = handle.list("d/", Arc::default(), 2).await.unwrap();
-    assert!(listed.borrow_and_update().is_empty());
+    assert!(listed.borrow_and_update().keys.is_empty());
     for (key, keys) in [("d/2", vec!["d/2"]), ("d/3", vec!["d/2", "d/3"])] {
         handle.put(key, Vec::new()).await.unwrap().unwrap();
-        in_time(key, listed.wait_for(|found| **found == *keys)).await.unwrap();
+        in_time(key, listed.wait_for(|found| *found.keys == *keys)).await.unwrap();
     }
     // Others come only once one of these has gone.
     for key in ["d/0", "d/1"] {
@@ -115,10 +115,13 @@ async fn other_threads_read_write_and_watch_too() {
     }
     store.request("DELETE /map?k=d/2", "", "").await;
     in_time("the next key", listed.changed()).await.unwrap();
-    assert_eq!(**listed.borrow(), ["d/0", "d/3"]);
+    assert_eq!(*listed.borrow().keys, ["d/0", "d/3"]);
     let known = ["d/1", "d/3", "d/gone"].map(str::to_owned);
-    let listed = handle.list("d/", Arc::new(known), 2).await.unwrap();
-    assert_eq!(**listed.borrow(), ["d/1", "d/3"]);
+    let listed = handle
+        .list("d/", Arc::new(known.map(|key| sidecar::kv::KnownKey { key, existed_at: None })), 2)
+        .await
+        .unwrap();
+    assert_eq!(*listed.borrow().keys, ["d/1", "d/3"]);
     let Store { listener, mut service, .. } = store;
     drop(listener);
     in_time("the end", service.end(DEADLINE)).await;

@@ -34,10 +34,12 @@ async fn a_directory_has_a_file_for_each_key_with_its_prefix() {
 
     test.store.set("/s/new", "5");
     test.holds("s.d/new", "5").await;
-    test.store.set("/s/ä", "6");
-    test.says("directory s.d/ is not complete: keys are left out whose names no file can have, such as /s/ä")
-        .await;
-    test.store.set("/s/ä", None);
+    test.store.set("/s/../a", "6");
+    test.says(
+        "directory s.d/ is not complete: keys are left out whose names no file can have, such as /s/../a",
+    )
+    .await;
+    test.store.set("/s/../a", None);
     test.store.set("/s/a", None);
     until("the end of a", || !test.path("s.d/a").exists()).await;
     until("all", || test.problems().is_empty()).await;
@@ -142,4 +144,58 @@ async fn a_full_directory_keeps_its_files() {
     test.store.set(&key(999), None);
     test.holds("s.d/b0", "3").await;
     assert!(!test.path("s.d/k999").exists() && count(&test) == 1000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn removes_files_deleted_during_restart() {
+    let mut test = Test::new();
+    let items = json!([{"key": "/s/", "path": "s.d/"}]);
+    test.apply(items.clone());
+    for name in ["10.0.0.1:80", "lost", "late"] {
+        test.store.set(&format!("/s/{name}"), "1");
+        test.holds(&format!("s.d/{name}"), "1").await;
+    }
+    let mut test = test.restart(true).await;
+    for name in ["unrecorded", "foreign"] {
+        fs::write(test.path("s.d").join(name), "2").unwrap();
+    }
+    ["/s/10.0.0.1:80", "/s/unrecorded"].iter().for_each(|key| test.store.delete(key));
+    ["/s/lost", "/s/late"].iter().for_each(|key| test.store.set(key, None));
+    test.apply(items);
+    test.says("the store may have lost it").await;
+    let exists = |name| test.path("s.d").join(name).exists();
+    assert_eq!(["10.0.0.1:80", "unrecorded"].map(exists), [false; 2]);
+    assert_eq!(["lost", "late", "foreign"].map(exists), [true; 3]);
+    test.store.delete("/s/late");
+    until("the removal", || !exists("late")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_valid_name_gets_file() {
+    let mut test = Test::new();
+    test.apply(json!([{"key": "/s/", "path": "s.d/"}]));
+    let longest = "n".repeat(255);
+    for name in
+        ["a b", "ä", "*.example.com", "[::1]:80", "a@b+c=d", "-rf", "..data", "\"\\\n", "x y/z", &longest]
+    {
+        test.store.set(&format!("/s/{name}"), "1");
+        test.holds(&format!("s.d/{name}"), "1").await;
+    }
+    assert!(test.metrics().contains(r#"sidecar_file_current{file="s.d/\"\\\n"} 1"#));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_keys_without_valid_name() {
+    let mut test = Test::new();
+    test.apply(json!([{"key": "/s/", "path": "s.d/"}]));
+    let too_long = "n".repeat(256);
+    for name in ["", ".", "..", "../out", "a/../../out", "/out", "a/", "a\0", "..new-a", &too_long] {
+        let key = format!("/s/{name}");
+        test.store.set(&key, "1");
+        test.says(&format!("no file can have, such as {}", key.replace('\0', "\u{fffd}"))).await;
+        assert_eq!(fs::read_dir(test.path("s.d")).unwrap().count(), 0, "{name}");
+        assert_eq!(fs::read_dir(test.path("")).unwrap().count(), 1, "{name}");
+        test.store.set(&key, None);
+        until("no problem", || test.problems().is_empty()).await;
+    }
 }

@@ -20,6 +20,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     dns::SystemDns,
     files::{Files, Services, Values},
+    kv::{KnownKey, Listing},
     net::tls::Store,
     state::StateDir,
 };
@@ -29,9 +30,18 @@ use crate::{
 pub(super) struct Memory(
     Mutex<HashMap<String, watch::Sender<Option<Bytes>>>>,
     watch::Sender<BTreeSet<String>>,
+    /// Keys that are known to be deleted.
+    Arc<Mutex<BTreeSet<String>>>,
 );
 
 impl Memory {
+    /// Removes a key and leaves a tombstone, unlike [`Memory::set`].
+    pub(super) fn delete(&self, key: &str) {
+        self.2.lock().unwrap().insert(key.to_owned());
+        self.set(key, None);
+        self.1.send_modify(|_| {});
+    }
+
     pub(super) fn set(&self, key: &str, value: impl Into<Option<&'static str>>) {
         let value = value.into().map(|value| Bytes::from_static(value.as_bytes()));
         let is_there = value.is_some();
@@ -56,11 +66,14 @@ impl Values for Memory {
         .boxed()
     }
 
-    fn list(&self, prefix: &str, known: Arc<[String]>, most: usize) -> BoxStream<'static, Arc<[String]>> {
+    fn list(&self, prefix: &str, known: Arc<[KnownKey]>, most: usize) -> BoxStream<'static, Listing> {
+        let known: Arc<[String]> = known.iter().map(|known| known.key.clone()).collect();
+        let tombstones = Arc::clone(&self.2);
         let (prefix, mut changes) = (prefix.to_owned(), self.1.subscribe());
         changes.mark_changed();
         stream::unfold((changes, known), move |(mut changes, known)| {
             let prefix = prefix.clone();
+            let tombstones = Arc::clone(&tombstones);
             async move {
                 changes.changed().await.ok()?;
                 let keys = changes.borrow_and_update().clone();
@@ -71,7 +84,8 @@ impl Values for Memory {
                     .partition(|key| known.contains(key));
                 let found: BTreeSet<String> = listed.into_iter().chain(others).take(most).collect();
                 let found: Arc<[String]> = found.into_iter().collect();
-                Some((Arc::clone(&found), (changes, found)))
+                let deleted = tombstones.lock().unwrap().iter().cloned().collect();
+                Some((Listing { keys: Arc::clone(&found), deleted }, (changes, found)))
             }
         })
         .boxed()
