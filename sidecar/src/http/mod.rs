@@ -24,6 +24,7 @@ mod upstream;
 /// Protocols that a listener speaks over TLS, the best one first.
 pub const ALPN: &[&[u8]] = &[b"h2", b"http/1.1"];
 
+pub(crate) use auth::split_list;
 pub use auth::{Created, KeyFiles, KeySets, Keyring, Logins, PasswordFiles, SharedStore, SharedValue};
 pub use cache::Caches;
 pub use filters::{Filters, HttpChallenge, SharedServices};

@@ -12,13 +12,7 @@ use crate::command::duration;
 #[command(mut_args = with_value)]
 pub(in crate::command) struct Arguments {
     /// URL of the application; several ones share requests by their paths. static://202 is for proxies that only ask
-    #[arg(
-        long = "upstream",
-        value_name = "URL",
-        env = "OAUTH2_PROXY_UPSTREAMS",
-        value_delimiter = ',',
-        required = true
-    )]
+    #[arg(long = "upstream", value_name = "URL", env = "OAUTH2_PROXY_UPSTREAMS", required = true)]
     pub(super) upstreams: Vec<String>,
 
     /// Address to listen on; without a host on all of the machine's
@@ -123,31 +117,15 @@ pub(in crate::command) struct Arguments {
     pub(super) cookie_domain: Option<String>,
 
     /// Domains of the addresses that are let in; * for all
-    #[arg(
-        long = "email-domain",
-        value_name = "DOMAIN",
-        env = "OAUTH2_PROXY_EMAIL_DOMAINS",
-        value_delimiter = ',',
-        required = true
-    )]
+    #[arg(long = "email-domain", value_name = "DOMAIN", env = "OAUTH2_PROXY_EMAIL_DOMAINS", required = true)]
     pub(super) email_domains: Vec<String>,
 
     /// Groups that are let in [default: all]
-    #[arg(
-        long = "allowed-group",
-        value_name = "GROUP",
-        env = "OAUTH2_PROXY_ALLOWED_GROUPS",
-        value_delimiter = ','
-    )]
+    #[arg(long = "allowed-group", value_name = "GROUP", env = "OAUTH2_PROXY_ALLOWED_GROUPS")]
     pub(super) allowed_groups: Vec<String>,
 
     /// Requests that need no login: METHOD=REGEX, or an expression for their paths
-    #[arg(
-        long = "skip-auth-route",
-        value_name = "RULE",
-        env = "OAUTH2_PROXY_SKIP_AUTH_ROUTES",
-        value_delimiter = ','
-    )]
+    #[arg(long = "skip-auth-route", value_name = "RULE", env = "OAUTH2_PROXY_SKIP_AUTH_ROUTES")]
     pub(super) skip_auth_routes: Vec<String>,
 
     /// OPTIONS needs no login, as browsers send it before requests to other sites
@@ -156,12 +134,7 @@ pub(in crate::command) struct Arguments {
 
     /// Hosts that a browser may be sent to after a login; a dot in front of one means those below it too, and
     /// :PORT or :* behind it other ports than the usual one
-    #[arg(
-        long = "whitelist-domain",
-        value_name = "HOST",
-        env = "OAUTH2_PROXY_WHITELIST_DOMAINS",
-        value_delimiter = ','
-    )]
+    #[arg(long = "whitelist-domain", value_name = "HOST", env = "OAUTH2_PROXY_WHITELIST_DOMAINS")]
     pub(super) whitelist_domains: Vec<String>,
 
     /// URL that the issuer sends browsers back to [default: /oauth2/callback at the host of the request]
@@ -197,12 +170,7 @@ pub(in crate::command) struct Arguments {
     pub(super) reverse_proxy: bool,
 
     /// Networks of these proxies [default: the private ones]
-    #[arg(
-        long = "trusted-proxy-ip",
-        value_name = "NETWORK",
-        env = "OAUTH2_PROXY_TRUSTED_PROXY_IPS",
-        value_delimiter = ','
-    )]
+    #[arg(long = "trusted-proxy-ip", value_name = "NETWORK", env = "OAUTH2_PROXY_TRUSTED_PROXY_IPS")]
     pub(super) trusted_proxy_ips: Vec<String>,
 
     /// Threads that serve requests [default: one for each CPU]
@@ -251,4 +219,6 @@ Examples:
   ln -s sidecar oauth2-proxy && ./oauth2-proxy --config oauth2-proxy.cfg
 
 Each flag has a variable, such as OAUTH2_PROXY_CLIENT_ID for --client-id; the flag wins. A flag, variable or setting of
-oauth2-proxy that is not listed here ends the program, unless it could keep no one out.";
+oauth2-proxy that is not listed here ends the program, unless it could keep no one out.
+
+Lists are separated by commas. Put an item that contains a comma in double quotes: --allowed-group='\"Sales, EMEA\",staff'.";

@@ -273,7 +273,9 @@ fn public(arguments: &Arguments) -> Result<Vec<PublicRequest>, String> {
     let preflight = arguments
         .skip_auth_preflight
         .then(|| PublicRequest { method: Some(HttpMethod::Options), ..PublicRequest::default() });
-    arguments.skip_auth_routes.iter().map(rule).chain(preflight.map(Ok)).collect()
+    // An empty expression, as from a trailing comma, would make every path public.
+    let routes = arguments.skip_auth_routes.iter().filter(|route| !route.is_empty());
+    routes.map(rule).chain(preflight.map(Ok)).collect()
 }
 
 fn redirect_hosts(arguments: &Arguments) -> Result<Vec<RedirectHost>, String> {

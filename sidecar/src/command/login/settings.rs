@@ -4,8 +4,10 @@
 
 use std::ffi::OsString;
 
-use clap::{Arg, Command};
+use clap::{Arg, ArgAction, Command};
 use toml::de::{DeTable, DeValue};
+
+use crate::http::split_list;
 
 /// What begins each variable.
 const PREFIX: &str = "OAUTH2_PROXY_";
@@ -40,14 +42,14 @@ const WITHOUT_EFFECT: [(&str, bool); 25] = [
 ];
 
 /// Flags with what variables and a file say besides. `arguments` are those after the command's name, `file` the text that `--config`
-/// names.
+/// names. Each item of a list becomes a separate flag.
 pub(super) fn rewrite(
     arguments: Vec<OsString>,
     command: &Command,
     variables: impl Iterator<Item = (OsString, OsString)>,
     file: Option<&str>,
 ) -> Result<Vec<OsString>, String> {
-    let given = without_effect_left_out(arguments);
+    let given = expand_lists(without_effect_left_out(arguments), command)?;
     let is_given = |name: &str, flags: &[OsString]| {
         let flag = format!("--{name}");
         let mut flags = flags.iter().filter_map(|flag| flag.to_str());
@@ -60,7 +62,7 @@ pub(super) fn rewrite(
             continue;
         }
         if let Some(name) = flag(setting, command)?.filter(|name| !is_given(name, &given)) {
-            flags.push(whole(name, &value));
+            flags.extend(expand(name, &value, command)?);
         }
     }
     let file = DeTable::parse(file.unwrap_or_default());
@@ -70,25 +72,65 @@ pub(super) fn rewrite(
         if is_given(name, &given) || is_given(name, &flags) {
             continue;
         }
-        let value =
-            text(value.get_ref()).ok_or_else(|| format!("--config: {name} has no text, number or list"))?;
-        flags.push(whole(name, &value.into()));
+        let invalid = || format!("--config: {name} has no text, number or list");
+        match value.get_ref() {
+            DeValue::Array(items) if items.len() > 1 && !is_list(name, command) => {
+                return Err(format!("--config: {name} supports only one value; remove the others"));
+            }
+            DeValue::Array(items) => {
+                for item in items {
+                    flags.push(whole(name, &scalar(item.get_ref()).ok_or_else(invalid)?.into()));
+                }
+            }
+            value => flags.extend(expand(name, &scalar(value).ok_or_else(invalid)?.into(), command)?),
+        }
     }
     Ok(flags.into_iter().chain(given).collect())
 }
 
-/// A value as a flag has it.
-fn text(value: &DeValue<'_>) -> Option<String> {
+/// Formats a TOML value as the value of a flag.
+fn scalar(value: &DeValue<'_>) -> Option<String> {
     Some(match value {
         DeValue::String(text) => text.to_string(),
         DeValue::Integer(number) => number.to_string(),
         DeValue::Boolean(switch) => switch.to_string(),
-        DeValue::Array(values) => {
-            let values = values.iter().map(|value| text(value.get_ref()));
-            values.collect::<Option<Vec<_>>>()?.join(",")
-        }
-        DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => return None,
+        DeValue::Array(_) | DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => return None,
     })
+}
+
+fn is_list(name: &str, command: &Command) -> bool {
+    let mut args = command.get_arguments();
+    args.any(|arg| arg.get_long() == Some(name) && matches!(arg.get_action(), ArgAction::Append))
+}
+
+/// Returns one flag for each item if the flag takes a list, and a single flag otherwise.
+fn expand(name: &str, value: &OsString, command: &Command) -> Result<Vec<OsString>, String> {
+    let Some(list) = value.to_str().filter(|_| is_list(name, command)) else {
+        return Ok(vec![whole(name, value)]);
+    };
+    let items = split_list(list).map_err(|error| format!("--{name}: {error}"))?;
+    Ok(items.into_iter().map(|item| whole(name, &item.into())).collect())
+}
+
+/// Applies [`expand`] to the lists on a command line.
+fn expand_lists(arguments: Vec<OsString>, command: &Command) -> Result<Vec<OsString>, String> {
+    let mut arguments = arguments.into_iter().peekable();
+    let mut expanded = Vec::new();
+    while let Some(argument) = arguments.next() {
+        let flag = argument.to_str().and_then(|text| text.strip_prefix("--")).unwrap_or_default();
+        let (name, value) = match flag.split_once('=') {
+            Some((name, value)) => (name, Some(value.into())),
+            None if is_list(flag, command) => {
+                (flag, arguments.next_if(|next| !next.as_encoded_bytes().starts_with(b"-")))
+            }
+            None => (flag, None),
+        };
+        match value {
+            Some(value) => expanded.extend(expand(name, &value, command)?),
+            None => expanded.push(argument),
+        }
+    }
+    Ok(expanded)
 }
 
 fn whole(name: &str, value: &OsString) -> OsString {

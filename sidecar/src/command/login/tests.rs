@@ -189,3 +189,50 @@ fn no_setting_is_passed_over_that_could_keep_someone_out() {
     let without_domain = NEEDED.replace("--email-domain=*", "");
     assert!(outcome(&without_domain, &[], None).unwrap_err().contains("--email-domain"));
 }
+
+#[test]
+fn keeps_commas_within_list_items() {
+    let expected = json!(["Sales, EMEA", "CN=Admins,OU=Berlin"]);
+    let list = r#""Sales, EMEA",CN=Admins,OU=Berlin"#;
+    let array = r#"allowed_groups = ["Sales, EMEA", "CN=Admins,OU=Berlin"]"#;
+    let string = format!("allowed_groups = '{list}'");
+    for listener in [
+        outcome(NEEDED, &[], Some(array)),
+        outcome(NEEDED, &[], Some(&string)),
+        outcome(NEEDED, &[("OAUTH2_PROXY_ALLOWED_GROUPS", list)], None),
+    ] {
+        assert_eq!(listener.unwrap()["authentication"]["allow"][0]["claims"][0]["values"], expected);
+    }
+    let flags = format!(r#"{NEEDED} --allowed-group "a,b",c --allowed-group=d,"e,f""#);
+    let listener = outcome(&flags, &[], None).unwrap();
+    assert_eq!(
+        listener["authentication"]["allow"][0]["claims"][0]["values"],
+        json!(["a,b", "c", "d", "e,f"])
+    );
+}
+
+#[test]
+fn empty_route_makes_nothing_public() {
+    for (flag, file, rules) in [
+        ("", Some("skip_auth_routes = []"), 0),
+        ("--skip-auth-route=", None, 0),
+        ("--skip-auth-route=^/health$,", None, 1),
+    ] {
+        let listener = outcome(&format!("{NEEDED} {flag}"), &[], file).unwrap();
+        assert_eq!(listener["authentication"]["public"].as_array().map_or(0, Vec::len), rules, "{flag}");
+    }
+}
+
+#[test]
+fn empty_array_leaves_setting_unset() {
+    let file = "allowed_groups = []\nwhitelist_domains = []\ncookie_domains = []";
+    assert_eq!(outcome(NEEDED, &[], Some(file)), outcome(NEEDED, &[], None));
+}
+
+#[test]
+fn rejects_malformed_lists() {
+    let error = outcome(&format!("{NEEDED} --allowed-group=\"a,b"), &[], None).unwrap_err();
+    assert!(error.starts_with("--allowed-group: a quoted item"), "{error}");
+    let error = outcome(NEEDED, &[], Some(r#"provider_ca_files = ["a", "b"]"#)).unwrap_err();
+    assert!(error.contains("provider-ca-file supports only one value"), "{error}");
+}

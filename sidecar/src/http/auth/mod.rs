@@ -10,6 +10,7 @@ mod decision;
 mod external;
 mod jwt;
 mod keys;
+mod list;
 mod name;
 mod oidc;
 mod passwords;
@@ -27,6 +28,7 @@ pub(super) use decision::{Admitted, Checked, Decision, Visit};
 pub use jwt::KeySets;
 pub(super) use jwt::{DESCRIPTORS, Tokens};
 pub use keys::KeyFiles;
+pub(crate) use list::split_list;
 pub use oidc::{Created, Logins, SharedStore, SharedValue};
 pub use passwords::PasswordFiles;
 

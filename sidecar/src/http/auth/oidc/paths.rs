@@ -12,7 +12,7 @@ use super::{
     start::{CALLBACK, Returned},
 };
 use crate::http::{
-    auth::{Admitted, Checked, Visit, claims::Claims, rules::Rules},
+    auth::{Admitted, Checked, Visit, claims::Claims, rules::Rules, split_list},
     message::RequestHead,
     reply::{OwnResponse, Refusal, TEXT},
 };
@@ -235,7 +235,9 @@ fn is_asked_for(query: &[u8], claims: &Claims) -> bool {
             "allowed_email_domains" => value.rsplit_once('@').is_some_and(|(_, of)| is_within(of, wanted)),
             _ => value == wanted,
         };
-        claims.values(claim).iter().any(|value| list.split(',').any(|wanted| is_of(value, wanted.trim())))
+        // A malformed list allows no one.
+        let allowed = split_list(&list).unwrap_or_default();
+        claims.values(claim).iter().any(|value| allowed.iter().any(|wanted| is_of(value, wanted.trim())))
     })
 }
 
