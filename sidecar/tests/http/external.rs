@@ -86,3 +86,11 @@ async fn no_request_is_let_in_without_a_decision() {
     }
     assert_eq!(backend.requests().len(), 0);
 }
+
+#[tokio::test]
+async fn relays_non_ascii_headers_of_denial() {
+    let denial = "HTTP/1.1 302 Found\r\nLocation: /büro\r\nContent-Length: 0\r\n\r\n";
+    let service = Backend::returning(denial).await;
+    let sidecar = guarded(format!("http://{}/check", service.address), &Backend::named("a").await).await;
+    assert_eq!(sidecar.get("/").await.header("location"), Some("/büro"));
+}

@@ -239,6 +239,20 @@ async fn a_backend_gets_claims_only_from_the_sidecar() {
         assert_eq!(get(&mut client, &format!("{forged}Authorization: Bearer {token}\r\n")).await, 200);
     }
     for request in backend.requests() {
-        assert_eq!(request.headers, ["host: a", "x-other: z", "x-user: spark", "x-groups: a,b"]);
+        let escaped = "x-bad: x%0D%0AX-User: root";
+        assert_eq!(request.headers, ["host: a", "x-other: z", "x-user: spark", "x-groups: a,b", escaped]);
     }
+}
+
+#[tokio::test]
+async fn forwards_groups_of_large_token() {
+    let key = Key::es256();
+    let file = file(&[key.jwk("e")]);
+    let backend = Backend::named("a").await;
+    let more = json!({"claimHeaders": [{"claim": "groups", "header": "X-Groups"}]});
+    let sidecar = guarded(json!({"file": file.path()}), more, &backend).await;
+    let groups: Vec<_> = (0..400).map(|number| format!("{number:036}")).collect();
+    let token = key.token("e", &claims(json!({ "groups": groups })));
+    assert_eq!(get_with(&mut sidecar.client().await, &token).await, 200);
+    assert_eq!(backend.requests()[0].header("x-groups"), Some(&*groups.join(",")));
 }

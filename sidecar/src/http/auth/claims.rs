@@ -3,10 +3,8 @@
 use std::borrow::Cow;
 
 use crds::config::ClaimHeader;
+use percent_encoding::percent_encode_byte;
 use serde_json::{Map, Value};
-
-/// Longest value of a header that is made of a claim.
-const LONGEST: usize = 4096;
 
 /// The claims of a token that was verified.
 #[derive(Debug, Clone, Default)]
@@ -53,22 +51,22 @@ impl Claims {
         }
     }
 
-    /// The header lines that pass claims to a backend. A value that no header can hold is left out.
+    /// Returns the header lines that pass claims to a backend. Only a missing or empty claim has no line.
     pub(super) fn lines(&self, headers: &[ClaimHeader]) -> Vec<u8> {
         let mut lines = Vec::new();
         for ClaimHeader { claim, header } in headers {
             let value = match self.find(claim) {
-                Some(Value::Array(values)) => values.iter().filter_map(text).collect::<Vec<_>>().join(","),
-                Some(value) => text(value).unwrap_or_default().into_owned(),
-                None => continue,
+                None | Some(Value::Null) => continue,
+                Some(Value::Array(items)) => {
+                    let items = items.iter().filter(|item| !item.is_null());
+                    items.map(|item| escape(&text_or_json(item), true)).collect::<Vec<_>>().join(",")
+                }
+                Some(value) => escape(&text_or_json(value), false),
             };
-            let fits =
-                (1..=LONGEST).contains(&value.len()) && !value.bytes().any(|byte| byte.is_ascii_control());
-            if fits && value.trim_ascii() == value {
-                lines.extend_from_slice(header.as_bytes());
-                lines.extend_from_slice(b": ");
-                lines.extend_from_slice(value.as_bytes());
-                lines.extend_from_slice(b"\r\n");
+            if !value.is_empty() {
+                for part in [header, ": ", &value, "\r\n"] {
+                    lines.extend_from_slice(part.as_bytes());
+                }
             }
         }
         lines
@@ -89,6 +87,35 @@ fn text(value: &Value) -> Option<Cow<'_, str>> {
         Value::Number(_) | Value::Bool(_) => Some(value.to_string().into()),
         Value::Null | Value::Array(_) | Value::Object(_) => None,
     }
+}
+
+fn text_or_json(value: &Value) -> Cow<'_, str> {
+    text(value).unwrap_or_else(|| value.to_string().into())
+}
+
+/// Percent-encodes the characters that a header value cannot carry: control characters, and a space at either end.
+///
+/// In a list item it also encodes commas, so that splitting the header never yields a fragment of an item, and any `%`
+/// that would be mistaken for an escape.
+pub(super) fn escape(text: &str, is_list_item: bool) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for (index, character) in text.char_indices() {
+        let needs_escape = match character {
+            ' ' => index == 0 || index + 1 == text.len(),
+            ',' => is_list_item,
+            '%' => {
+                let digits = text.as_bytes().get(index + 1..index + 3);
+                is_list_item && digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+            }
+            _ => character.is_ascii_control(),
+        };
+        if needs_escape {
+            escaped.push_str(percent_encode_byte(character as u8));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 #[cfg(test)]
@@ -126,19 +153,40 @@ mod tests {
         }
     }
 
+    fn header_value(claim: Value) -> Option<String> {
+        let header = ClaimHeader { claim: "a".to_owned(), header: "X-A".to_owned() };
+        let line = String::from_utf8(claims(json!({ "a": claim })).lines(&[header])).unwrap();
+        Some(line.strip_prefix("X-A: ")?.strip_suffix("\r\n")?.to_owned())
+    }
+
     #[test]
-    fn a_backend_gets_claims_that_a_header_can_hold() {
-        let header = |claim: &str| ClaimHeader { claim: claim.to_owned(), header: format!("X-{claim}") };
-        let claims = claims(json!({
-            "sub": "spark", "groups": ["a", "b"], "n": 7, "bad": "a\r\nX-Admin: 1", "empty": "", "object": {"a": 1},
-            "long": "a".repeat(5000), "space": " a",
-        }));
-        let all = ["sub", "groups", "n", "bad", "empty", "object", "long", "space", "missing"].map(header);
-        let lines = String::from_utf8(claims.lines(&all)).unwrap();
-        assert_eq!(lines, "X-sub: spark\r\nX-groups: a,b\r\nX-n: 7\r\n");
+    fn forwards_every_claim() {
+        let long = "a".repeat(20_000);
+        for (claim, expected) in [
+            (json!("Doe, Zoë %41"), Some("Doe, Zoë %41")),
+            (json!(7), Some("7")),
+            (json!(long), Some(&*long)),
+            (json!("a\r\nX-Admin: 1"), Some("a%0D%0AX-Admin: 1")),
+            (json!(" a b "), Some("%20a b%20")),
+            (json!({"b": 1}), Some(r#"{"b":1}"#)),
+            (json!(["a", true, null, "100%"]), Some("a,true,100%")),
+            (json!(["CN=a,OU=b", "a%2Cb"]), Some("CN=a%2COU=b,a%252Cb")),
+            (json!([""]), None),
+            (json!(""), None),
+            (json!(null), None),
+        ] {
+            assert_eq!(header_value(claim).as_deref(), expected);
+        }
     }
 
     proptest! {
+        #[test]
+        fn list_items_round_trip(items in prop::collection::vec("[a2C%, \té]{1,6}", 1..4)) {
+            let value = header_value(json!(items)).unwrap();
+            let decode = |item: &str| percent_encoding::percent_decode_str(item.trim()).decode_utf8_lossy().into_owned();
+            prop_assert_eq!(value.split(',').map(decode).collect::<Vec<_>>(), items);
+        }
+
         #[test]
         fn no_claim_adds_a_header_line(values in prop::collection::vec(any::<String>(), 0..4)) {
             let claims = claims(json!({"a": values}));

@@ -129,13 +129,13 @@ impl Service {
         let mut name = None;
         for header in &self.headers {
             for value in response.headers().get_all(header.as_str()) {
-                name = name.or_else(|| value.to_str().ok());
+                name = name.or_else(|| Some(String::from_utf8_lossy(value.as_bytes())));
                 for part in [header.as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
                     lines.extend_from_slice(part);
                 }
             }
         }
-        Decision::Admit(Admitted { lines: Some(Rc::from(lines)), ..Admitted::known_as(name) })
+        Decision::Admit(Admitted { lines: Some(Rc::from(lines)), ..Admitted::known_as(name.as_deref()) })
     }
 }
 
@@ -172,7 +172,8 @@ fn headers(visit: &Visit<'_>) -> HeaderMap {
 fn refusal(response: &Response<Bytes>) -> OwnResponse {
     let mut fields = String::new();
     for name in &PASSED {
-        for value in response.headers().get_all(name).iter().filter_map(|value| value.to_str().ok()) {
+        for value in response.headers().get_all(name) {
+            let value = String::from_utf8_lossy(value.as_bytes());
             // Writing to a String cannot fail.
             let _ = write!(fields, "{name}: {value}\r\n");
         }

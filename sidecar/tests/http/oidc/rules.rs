@@ -136,3 +136,26 @@ async fn a_limit_may_go_by_who_has_logged_in() {
         assert_eq!(stranger.fetch("/assets/a.css").await.status(), 200, "no user's");
     }
 }
+
+#[tokio::test]
+async fn forwards_200_groups() {
+    let guarded = Guarded::start(json!({}), json!({})).await;
+    let groups: Vec<_> = (0..200).map(|number| format!("{number:036}")).collect();
+    guarded.provider.change(|books| books.claims["groups"] = json!(groups));
+    let mut browser = guarded.logged_in().await;
+    assert_eq!(browser.open("/").await.status(), 200);
+    let expected = groups.join(",");
+    assert_eq!(guarded.backend.requests()[0].header("x-forwarded-groups"), Some(&*expected));
+    assert_eq!(browser.fetch("/oauth2/auth").await.header("x-auth-request-groups"), Some(&*expected));
+}
+
+#[tokio::test]
+async fn auth_query_keeps_commas_in_groups() {
+    let guarded = Guarded::start(json!({}), json!({})).await;
+    guarded.provider.change(|books| books.claims["groups"] = json!(["OU=Berlin", "a,b"]));
+    let mut browser = guarded.logged_in().await;
+    for (groups, status) in [("CN=Admins,OU=Berlin", 403), ("a,b", 403), ("c,%22a,b%22", 202)] {
+        let response = browser.fetch(&format!("/oauth2/auth?allowed_groups={groups}")).await;
+        assert_eq!(response.status(), status, "{groups}");
+    }
+}

@@ -30,9 +30,6 @@ use self::{
 use super::{Admitted, claims::Claims, rules::Rules};
 use crate::{clock::since_epoch, http::message::RequestHead, problem::Problem, watched_file::digest};
 
-/// Longest token that is looked at.
-const LONGEST: usize = 16 * 1024;
-
 const ALL: [JwtAlgorithm; 9] = [
     JwtAlgorithm::RS256,
     JwtAlgorithm::RS384,
@@ -136,9 +133,6 @@ impl Verifier {
         };
         if values.next().is_some() {
             return TokenOutcome::Bad(BadToken::Twice);
-        }
-        if token.len() > LONGEST {
-            return TokenOutcome::Bad(BadToken::Malformed);
         }
         let Some(keys) = self.source.current() else { return TokenOutcome::NoKeys };
         let (digest, now) = (digest(token), now());

@@ -16,6 +16,8 @@ const PREFIXES: [&str; 2] = ["__Host-", "__Secure-"];
 /// Browsers keep 4,096 bytes of name and value.
 const PIECE: usize = 3900;
 const MOST_PIECES: usize = 4;
+/// The longest sealed session that fits into cookies.
+pub(super) const MAX_SESSION_LEN: usize = MOST_PIECES * PIECE;
 
 /// How cookies are set for one host, or for all of a domain.
 #[derive(Debug, Clone, PartialEq, Eq)]

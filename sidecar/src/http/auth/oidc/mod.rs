@@ -35,7 +35,7 @@ use tokio::runtime::Handle;
 pub(super) use self::paths::{CHALLENGE, WANTED};
 pub use self::replicas::{Created, SharedStore, SharedValue};
 use self::{
-    cookies::{Jar, SESSION, of_application},
+    cookies::{Jar, MAX_SESSION_LEN, SESSION, of_application},
     discovery::IssuerError,
     issuer::Issuer,
     registration::Registration,
@@ -271,7 +271,15 @@ impl Login {
             }
         };
         let session = Session { former: Some(id(cookie)), ..self.terms.renew(session, user, now()) };
-        self.seal(&session).map_or(Renewed::Unknown, Renewed::Session)
+        let Some(sealed) = self.seal(&session) else { return Renewed::Unknown };
+        if sealed.len() > MAX_SESSION_LEN {
+            tracing::warn!(
+                bytes = sealed.len(),
+                "a refreshed session is too large for cookies, so the browser keeps the previous one; have the \
+                 issuer leave out claims, or forward no tokens"
+            );
+        }
+        Renewed::Session(sealed)
     }
 
     fn open(&self, value: &[u8]) -> Option<Session> {

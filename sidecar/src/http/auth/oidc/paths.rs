@@ -184,7 +184,11 @@ impl Login {
             return Checked::responded(OwnResponse { fields, ..OwnResponse::ok(JSON, info) });
         }
         let lines = String::from_utf8_lossy(client.lines.as_deref().unwrap_or_default());
-        let lines = lines.replace("X-Forwarded-", "X-Auth-Request-");
+        let rename = |line: &str| match line.strip_prefix("X-Forwarded-") {
+            Some(rest) => format!("X-Auth-Request-{rest}"),
+            None => line.to_owned(),
+        };
+        let lines: String = lines.split_inclusive("\r\n").map(rename).collect();
         Checked::responded(self.agreed(path, format!("{cookies}{lines}")))
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::issuer::User;
-use crate::http::auth::claims::Claims;
+use crate::http::auth::claims::{Claims, escape};
 
 /// The headers of oauth2-proxy, by the claims that they tell.
 const HEADERS: [(&str, &str); 4] = [
@@ -179,9 +179,9 @@ impl Terms {
         let mut lines = Claims::new(session.claims.clone()).lines(&self.headers);
         let access_token = session.access_token.as_ref().filter(|_| self.access_token);
         let id_token = session.id_token.as_ref().filter(|_| self.id_token);
-        // Both are words: whatever else an issuer sends is none of its tokens.
         for (name, scheme, token) in [(ACCESS_TOKEN, "", access_token), (ID_TOKEN, "Bearer ", id_token)] {
-            if let Some(token) = token.filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic())) {
+            if let Some(token) = token {
+                let token = escape(token, false);
                 lines.extend_from_slice(format!("{name}: {scheme}{token}\r\n").as_bytes());
             }
         }
@@ -395,12 +395,12 @@ mod tests {
         let tokens = |text: &str| Some(text.to_owned());
         let session = Session {
             access_token: tokens("x"),
-            id_token: tokens("y z"),
+            id_token: tokens("y\nz"),
             ..session(&some, json!({"sub": "7"}))
         };
         assert_eq!(
             String::from_utf8(some.lines(&session)).unwrap(),
-            "X-Forwarded-User: 7\r\nX-Forwarded-Access-Token: x\r\n"
+            "X-Forwarded-User: 7\r\nX-Forwarded-Access-Token: x\r\nAuthorization: Bearer y%0Az\r\n"
         );
         assert_eq!(
             String::from_utf8(terms(json!({}), &[]).lines(&session)).unwrap(),

@@ -253,6 +253,13 @@ impl Login {
 
     /// The session of a user, sealed, and the seconds that it lasts.
     fn begin_session(&self, user: User) -> Result<(String, u64), IssuerError> {
+        let claims = user.all_claims();
+        if claims.find("groups").is_none() && claims.find("_claim_names.groups").is_some() {
+            tracing::warn!(
+                "the issuer sent a link instead of a user's groups, as Entra ID does above 200, so the user has \
+                 none here; have it send only the groups that are assigned to the application"
+            );
+        }
         let session = self.terms.begin(user, now());
         if self.terms.refresh.is_some() && session.refresh_token.is_none() {
             tracing::warn!(
