@@ -10,7 +10,10 @@ use std::{
 use super::{message::GrpcStatus, metrics::Counters};
 use crate::{
     balance::Backend,
-    net::{Passed, Stream, tls::Identity},
+    net::{
+        Passed, Stream,
+        tls::{Admission, Identity, PolicyId},
+    },
 };
 
 /// What a layer holds of a backend that was picked.
@@ -25,6 +28,7 @@ pub(super) struct Peer {
     pub(super) address: Option<SocketAddr>,
     /// Of the client's certificate, which the handshake has verified.
     pub(super) identity: Option<Identity>,
+    pub(super) admission: Rc<Admission>,
     /// It speaks TLS.
     pub(super) secure: bool,
     /// The listeners of this process that it comes through, if there are any.
@@ -58,11 +62,18 @@ pub(super) struct RequestContext {
 }
 
 impl Peer {
-    fn of(stream: &Stream, address: Option<SocketAddr>, passed: Option<Arc<Passed>>) -> Self {
+    /// `address` is that of the client, which a proxy may have reported. For `policy`, see [`Admission::new`].
+    pub(super) fn new(
+        stream: &Stream,
+        address: Option<SocketAddr>,
+        passed: Option<Arc<Passed>>,
+        policy: Option<PolicyId>,
+    ) -> Self {
         Self {
             passed,
             address,
             identity: stream.peer_identity(),
+            admission: Admission::new(stream.peer_certificates(), policy),
             secure: stream.is_tls(),
             shown: OnceCell::new(),
         }
@@ -93,12 +104,7 @@ impl Peer {
 }
 
 impl RequestContext {
-    /// `address`: that of the client, which a proxy may have reported.
-    pub(super) fn of(stream: &Stream, address: Option<SocketAddr>, passed: Option<Arc<Passed>>) -> Rc<Self> {
-        Self::about(Rc::new(Peer::of(stream, address, passed)))
-    }
-
-    /// Of one of the requests that a client has under way at once.
+    /// Creates the context for the requests of one HTTP/1.1 connection or one HTTP/2 stream slot.
     pub(super) fn about(peer: Rc<Peer>) -> Rc<Self> {
         Rc::new(Self { origin: Cell::new(peer.origin()), peer, ..Self::default() })
     }

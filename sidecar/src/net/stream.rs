@@ -15,6 +15,7 @@ use std::{
 
 use futures::FutureExt;
 use rustix::io::ioctl_fionread;
+use rustls::pki_types::CertificateDer;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf},
@@ -102,9 +103,14 @@ impl Stream {
 
     /// The identity in the other side's certificate, which the handshake has verified. Parses: to be asked once a connection.
     pub fn peer_identity(&self) -> Option<Identity> {
+        Identity::of(self.peer_certificates()?.first()?)
+    }
+
+    /// Returns the chain that the other side has presented, which may be empty, or `None` without TLS.
+    pub fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
         match self {
             Self::Plain(_) => None,
-            Self::Tls(session) => Identity::of(session.stream.get_ref().1.peer_certificates()?.first()?),
+            Self::Tls(session) => Some(session.stream.get_ref().1.peer_certificates().unwrap_or_default()),
         }
     }
 

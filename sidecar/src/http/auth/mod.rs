@@ -14,6 +14,7 @@ mod list;
 mod name;
 mod oidc;
 mod passwords;
+mod reauthorize;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ pub use keys::KeyFiles;
 pub(crate) use list::split_list;
 pub use oidc::{Created, Logins, SharedStore, SharedValue};
 pub use passwords::PasswordFiles;
+pub(super) use reauthorize::AccessSnapshot;
 
 use self::{
     credentials::{after_bearer, is_authorization, secret, values},
@@ -55,6 +57,7 @@ pub struct Keyring {
 /// How clients of a listener are identified, and which of them are let in.
 #[derive(Debug)]
 pub(super) struct Authenticator {
+    settings: Arc<Authentication>,
     jwt: Option<Verifier>,
     keys: Option<(Arc<KeyFile>, String)>,
     passwords: Option<Arc<passwords::Verifier>>,
@@ -113,6 +116,7 @@ impl Authenticator {
         let credentials = jwt.iter().map(|jwt| jwt.header.clone()).chain(of_keys).collect();
         let token = jwt.filter(|jwt| !jwt.forward).map(|jwt| jwt.header.clone());
         Ok(Self {
+            settings: Arc::new(settings.clone()),
             jwt: verifier,
             keys,
             passwords,
@@ -225,16 +229,7 @@ impl Authenticator {
                 return Some(Checked::refused(Refusal::Forbidden { token: true }));
             }
         }
-        if let Some((keys, header)) = &self.keys
-            && let Some(value) = request.fields.get(header)
-        {
-            let current = keys.current();
-            return Some(match current.name_of(secret(header, value)) {
-                Some(name) => self.allow(&[name], Admitted::known_as(Some(name))),
-                None => Checked::refused(self.unknown(None, "")),
-            });
-        }
-        if let Some(checked) = self.password(visit) {
+        if let Some(checked) = self.api_key(visit).or_else(|| self.password(visit)) {
             return Some(checked);
         }
         match self.login.as_ref().map(|login| (login, login.find(visit))) {
@@ -245,6 +240,21 @@ impl Authenticator {
             }
             Some(_) => return Some(Checked::refused(Refusal::Forbidden { token: false })),
         }
+        self.certificate(visit)
+    }
+
+    /// Checks the API key. Returns `None` if the request has none.
+    fn api_key(&self, visit: &Visit<'_>) -> Option<Checked<'_>> {
+        let (keys, header) = self.keys.as_ref()?;
+        let value = visit.request.fields.get(header)?;
+        Some(match keys.current().name_of(secret(header, value)) {
+            Some(name) => self.allow(&[name], Admitted::known_as(Some(name))),
+            None => Checked::refused(self.unknown(None, "")),
+        })
+    }
+
+    /// Checks the names in the client certificate. Returns `None` if there is none, or certificates do not count.
+    fn certificate(&self, visit: &Visit<'_>) -> Option<Checked<'_>> {
         let identity = visit.peer.identity.as_ref().filter(|_| self.certificates)?;
         let lists = [&identity.dns_names, &identity.uris, &identity.emails];
         let names = identity.common_name.iter().chain(lists.into_iter().flatten());

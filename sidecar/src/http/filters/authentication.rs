@@ -5,11 +5,38 @@ use std::{cell::Cell, rc::Rc};
 use super::{Filters, Passing, Response, Step};
 use crate::http::{
     auth::{Checked, Decision, Visit},
+    context::{Origin, Peer},
+    message::RequestHead,
     reply::Refusal,
 };
 
 /// A decision that a request waits for.
 pub(super) type PendingDecision = Rc<Cell<Option<Decision>>>;
+
+/// A request that has passed the filters, with everything that is needed to authorize it again.
+#[derive(Clone, Copy)]
+pub(in crate::http) struct AdmittedRequest<'a> {
+    pub(in crate::http) request: &'a RequestHead,
+    pub(in crate::http) peer: &'a Peer,
+    pub(in crate::http) origin: Origin,
+    pub(in crate::http) proxied: bool,
+    /// Authentication has identified its client.
+    pub(in crate::http) has_user: bool,
+}
+
+impl AdmittedRequest<'_> {
+    /// Returns `true` if the request may continue under these filters.
+    pub(in crate::http) async fn is_allowed_by(self, filters: &Filters) -> bool {
+        let Self { request, peer, origin, proxied, has_user } = self;
+        let Some(authenticator) = &filters.authenticator else { return true };
+        let public = filters.public.as_ref().is_some_and(|public| public.has(request));
+        // On a public path too, a backend that was told who the user is may grant more because of that.
+        public && !has_user
+            || authenticator
+                .reauthorize(&Visit { request, peer, origin, proxied, public, waited: false })
+                .await
+    }
+}
 
 pub(super) fn request<'a>(filters: &'a Filters, passing: &mut Passing<'_>) -> Step<'a> {
     let Some(authenticator) = &filters.authenticator else { return Step::Continue };

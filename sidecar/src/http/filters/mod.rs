@@ -21,6 +21,7 @@ use arc_swap::ArcSwapOption;
 use crds::config::{HttpListener, Tracing};
 use futures::future::LocalBoxFuture;
 
+pub(super) use self::authentication::AdmittedRequest;
 use self::{
     access_log::{Access, Spans},
     authentication::PendingDecision,
@@ -30,7 +31,7 @@ use self::{
     trace::Trace,
 };
 use super::{
-    auth::{Authenticator, Keyring, Tokens},
+    auth::{AccessSnapshot, Authenticator, Keyring, Tokens},
     cache::{Caches, Caching},
     context::{Origin, Peer},
     message::{ProxyClaims, RequestHead},
@@ -85,7 +86,7 @@ pub(super) struct Passing<'a> {
     pub(super) peer: &'a Peer,
     pub(super) origin: Origin,
     /// Whether the peer is a trusted proxy; none where no proxies are known.
-    is_proxied: Option<bool>,
+    pub(super) is_proxied: Option<bool>,
     pub(super) settings: &'a Settings,
     pub(super) state: &'a State,
     pub(super) upstream: &'a Upstream,
@@ -281,6 +282,11 @@ impl Filters {
     /// Each rate limit with the requests that it has refused.
     pub(super) fn refused(&self) -> impl Iterator<Item = (&str, u64)> {
         self.limits.refused()
+    }
+
+    /// Returns the current state of authentication, or `None` if the listener has none.
+    pub(super) fn access_snapshot(&self) -> Option<AccessSnapshot> {
+        self.authenticator.as_ref().map(Authenticator::snapshot)
     }
 
     /// Headers in which clients have their keys and tokens for this listener.

@@ -1,6 +1,6 @@
 //! A client's connection from its first byte: the PROXY protocol, TLS, then HTTP/1.1 or HTTP/2.
 
-use std::{future::poll_fn, io, net::SocketAddr, rc::Rc, task::Poll};
+use std::{future::poll_fn, io, pin::pin, rc::Rc, task::Poll};
 
 use super::{
     goodbye::{AT_ONCE, Next},
@@ -9,32 +9,46 @@ use super::{
     worker::HttpWorker,
 };
 use crate::{
-    http::{context::RequestContext, message::MAX_HEAD, metrics::Handshake, upstream::Client},
+    http::{
+        context::{Peer, RequestContext},
+        message::MAX_HEAD,
+        metrics::Handshake,
+        upstream::Client,
+    },
     net::{Accepted, Slot, Stream, buffer::SMALL, proxy_protocol, secure},
 };
 
-/// A connection that requests can come on, the address of its client, and its place among others.
-type Opened = (Stream, Option<SocketAddr>, Slot);
+/// A connection that requests can come on, its client, and its place among others.
+type Opened = (Stream, Rc<Peer>, Slot);
 
 /// Serves a connection to its end.
 pub(super) async fn serve(worker: Rc<HttpWorker>, accepted: Accepted) {
-    let (stream, address, slot) = match open(&worker, accepted).await {
+    let (stream, peer, slot) = match open(&worker, accepted).await {
         Ok(opened) => opened,
         Err((failed, error)) => return stays_out(&worker, failed, &error),
     };
-    let context = RequestContext::of(&stream, address, slot.passed.clone());
+    let context = RequestContext::about(Rc::clone(&peer));
     let mut client = Client::new(worker.settings().timeouts, stream.into(), context, Some(slot));
     // A drain wakes all connections, and only idle ones have something to do then.
     let _registered = poll_fn(|context| Poll::Ready(worker.register(context.waker()))).await;
-    let next = match client.speaks_http2(&worker).await {
-        None => Next::Gone,
-        Some(false) => client.run(&worker).await,
-        Some(true) => {
-            let peer = Rc::clone(&client.context.peer);
-            // On the heap, so that a connection in HTTP/1.1 is no larger for it.
-            Box::pin(http2::serve(&worker, &mut client.stream, peer)).await
-        }
+    let _admitted =
+        poll_fn(|context| Poll::Ready(worker.admissions.register(&peer.admission, context.waker()))).await;
+    let next = {
+        let mut serving = pin!(async {
+            match client.speaks_http2(&worker).await {
+                None => Next::Gone,
+                Some(false) => client.run(&worker).await,
+                // On the heap, so that a connection in HTTP/1.1 is no larger for it.
+                Some(true) => Box::pin(http2::serve(&worker, &mut client.stream, Rc::clone(&peer))).await,
+            }
+        });
+        poll_fn(|context| match peer.admission.must_close() {
+            true => Poll::Ready(None),
+            false => serving.as_mut().poll(context).map(Some),
+        })
+        .await
     };
+    let Some(next) = next else { return client.stream.transport.end_with_reset() };
     let is_given_up = matches!(next, Next::GiveUp);
     client.end(next).await;
     if !is_given_up && (worker.is_draining() || client.stream.written() > AT_ONCE) {
@@ -43,7 +57,7 @@ pub(super) async fn serve(worker: Rc<HttpWorker>, accepted: Accepted) {
     }
 }
 
-/// What comes before the first request: the PROXY protocol, then TLS. Gives the client's address too.
+/// What comes before the first request: the PROXY protocol, then TLS. Returns the client too.
 async fn open(worker: &HttpWorker, accepted: Accepted) -> Result<Opened, (Option<Handshake>, io::Error)> {
     let (mut socket, slot) = accepted.register().map_err(|error| (None, error))?;
     let mut address = socket.peer_address();
@@ -54,9 +68,12 @@ async fn open(worker: &HttpWorker, accepted: Accepted) -> Result<Opened, (Option
         let is_believed = filters.proxies().is_empty() || filters.proxies().contains(address);
         address = ends.filter(|_| is_believed).map(|ends| ends.source).or(address);
     }
-    let secured = secure(socket, worker.tls().as_deref()).await;
+    let tls = worker.tls();
+    let policy = tls.as_ref().and_then(|server| server.client_policy()).map(|policy| policy.id());
+    let secured = secure(socket, tls.as_deref()).await;
     let stream = secured.map_err(|error| (Some(Handshake::Tls), error))?;
-    Ok((stream, address, slot))
+    let peer = Rc::new(Peer::new(&stream, address, slot.passed.clone(), policy));
+    Ok((stream, peer, slot))
 }
 
 /// Reports a connection that was closed before its first request. One that its client has left may be a health check.
@@ -77,6 +94,11 @@ fn stays_out(worker: &HttpWorker, failed: Option<Handshake>, error: &io::Error) 
 }
 
 impl Client {
+    /// Returns `true` if the connection should end after the current response.
+    pub(super) fn is_draining(&self, worker: &HttpWorker) -> bool {
+        worker.is_draining() || self.context.peer.admission.is_revoked()
+    }
+
     /// Whether the client has agreed to HTTP/2 over TLS, or begins with its preface; none when nothing comes. Asked once,
     /// before the first request.
     async fn speaks_http2(&mut self, worker: &HttpWorker) -> Option<bool> {

@@ -66,7 +66,7 @@ impl Client {
             {
                 return Poll::Ready(false);
             }
-            if worker.is_draining() && !draining {
+            if self.is_draining(worker) && !draining {
                 draining = true;
                 self.alarm.set_after(DRAIN);
             }

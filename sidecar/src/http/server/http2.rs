@@ -98,7 +98,7 @@ impl Http2Connection<'_> {
         if let Err(error) = begun {
             self.break_off(now, &error.into());
         }
-        if self.worker.is_draining() && !self.late {
+        if self.worker.is_draining() && !self.late || self.peer.admission.is_revoked() {
             self.leave();
         }
         if now >= self.due && !self.goes_on(now) {
@@ -210,6 +210,7 @@ async fn serve_slot(worker: Rc<HttpWorker>, inbound: Inbound, peer: Rc<Peer>) {
         RequestContext::about(peer),
         None,
     );
+    let _registered = poll_fn(|context| Poll::Ready(worker.register(context.waker()))).await;
     loop {
         poll_fn(|context| client.poll_request(context)).await;
         let mut scratch = worker.take_scratch();

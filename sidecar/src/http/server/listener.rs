@@ -102,7 +102,8 @@ impl Listener {
     }
 
     /// Other sites, rules, settings, TLS or other filters from now on; name, address and port stay. Backends that stay keep
-    /// their health and counters, connections the TLS that they were opened with, and requests their filters.
+    /// their health and counters, connections the TLS that they were opened with, and requests their filters. Connections and
+    /// requests of clients that are no longer allowed end.
     pub fn update(&self, config: &HttpListener, parts: Parts) {
         let Parts { tls, filters, sites, checks: _ } = parts;
         self.tls.store(tls);

@@ -13,6 +13,7 @@ mod metrics;
 mod mirror;
 mod relay;
 mod respond;
+mod revocation;
 mod stream_slots;
 mod tunnel;
 mod worker;

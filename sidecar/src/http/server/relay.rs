@@ -57,7 +57,7 @@ pub(super) async fn relay(
             || private && !exchange.stays(response)
             || framing == Framing::UntilClose
             || upload.is_gated()
-            || worker.is_draining());
+            || client.is_draining(worker));
     if client.stream.write_response(response, request, framing, close).is_err() {
         return Next::Gone;
     }

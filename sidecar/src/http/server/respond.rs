@@ -1,18 +1,20 @@
 //! One request, whichever protocol it came in: filters -> route -> cache or backend -> the response.
 
-use std::{future::poll_fn, io, rc::Rc, task::Poll};
+use std::{future::poll_fn, io, pin::pin, rc::Rc, task::Poll};
 
 use crds::config::DownAnswer;
+use http2::Reason;
 use tokio::time::Instant;
 
 use super::{
     goodbye::Next,
     mirror, relay,
+    revocation::RevocationWatch,
     worker::{HttpWorker, Inflight, Scratch},
 };
 use crate::http::{
     cache,
-    filters::{Filters, Passing, Response, Step, access_log::RequestLog},
+    filters::{AdmittedRequest, Filters, Passing, Response, Step, access_log::RequestLog},
     message::{BadRequest, Edits, GrpcStatus, Method, RequestHead, Version},
     metrics::Guard,
     reply::{self, OwnResponse, Refusal},
@@ -57,6 +59,7 @@ impl Client {
     async fn respond(&mut self, worker: &Rc<HttpWorker>, scratch: &mut Scratch) -> Next {
         let Scratch { request, response, changes } = scratch;
         let (request, filters, settings) = (&*request, worker.filters(), worker.settings());
+        let generation = worker.access_generation();
         self.timeouts = settings.timeouts;
         self.timeouts.pings_extend_idle &= request.is_grpc_call;
         self.cancels = settings.cancels;
@@ -83,6 +86,13 @@ impl Client {
                 Response::Own(response) => self.reply(worker, request, &response, unread).await,
             };
         }
+        let admitted = AdmittedRequest {
+            request,
+            peer: &peer,
+            origin: passing.origin,
+            proxied: passing.is_proxied == Some(true),
+            has_user: passing.user.is_some(),
+        };
         let routed = match self.route(worker, &filters, request, passing.user, &changes.extra) {
             Ok(Destination::Backends(routed)) => routed,
             Ok(Destination::Elsewhere(route, response)) => {
@@ -139,41 +149,58 @@ impl Client {
         let private = logged_in || request.connection_auth;
         let caching = filters.caching().filter(|_| routed.is_cacheable(request));
         let cached = caching.and_then(|caching| Some((caching, caching.classify(request, private)?)));
-        let outcome = match cached {
-            None => forward(&worker.upstream, self, &mut upload, &call, response).await,
-            Some(cached) => {
-                Box::pin(cache::forward(&worker.upstream, self, &mut upload, call, response, cached)).await
-            }
+        let next = {
+            let mut forwarding = pin!(async {
+                let outcome = match cached {
+                    None => forward(&worker.upstream, self, &mut upload, &call, response).await,
+                    Some(cached) => {
+                        Box::pin(cache::forward(&worker.upstream, self, &mut upload, call, response, cached))
+                            .await
+                    }
+                };
+                match outcome {
+                    Ok(exchange) => {
+                        if let Some(headers) = routed.route.map(Route::response) {
+                            response.edit(&headers.removed, &headers.lines);
+                        }
+                        if !changes.response.is_empty() {
+                            response.edit(&[], changes.response.as_bytes());
+                        }
+                        relay::relay(worker, self, &mut upload, exchange, inflight, &call, response).await
+                    }
+                    Err(NoResponse::Gone) => Next::Gone,
+                    Err(NoResponse::Reset(reason)) => {
+                        self.context.caused_by("BackendBroke");
+                        self.context
+                            .grpc_status
+                            .set(request.is_grpc_call.then(|| GrpcStatus::from_reset(reason)));
+                        self.stream.transport.reset(reason);
+                        // A route counts it like the 502 that an HTTP/1.1 client gets.
+                        if !request.is_grpc_call {
+                            routed.responded(502);
+                        }
+                        Next::Abort
+                    }
+                    Err(NoResponse::Refused(refusal)) => {
+                        tracing::debug!(listener = %worker.listener(), %refusal, "responding instead of a backend");
+                        drop(inflight);
+                        let is_endless = matches!(&refusal, Refusal::BadRequest(bad) if bad.hides_end());
+                        // A login that is lost is lost for the client too.
+                        let close = is_endless || !upload.discard(&mut self.stream) || logged_in;
+                        self.refuse(worker, request, &refusal, close).await
+                    }
+                }
+            });
+            let mut revocation = RevocationWatch::new(worker, admitted, generation);
+            poll_fn(|context| match forwarding.as_mut().poll(context) {
+                Poll::Ready(next) => Poll::Ready(Some(next)),
+                Poll::Pending => revocation.poll(context).map(|()| None),
+            })
+            .await
         };
-        let next = match outcome {
-            Ok(exchange) => {
-                if let Some(headers) = routed.route.map(Route::response) {
-                    response.edit(&headers.removed, &headers.lines);
-                }
-                if !changes.response.is_empty() {
-                    response.edit(&[], changes.response.as_bytes());
-                }
-                relay::relay(worker, self, &mut upload, exchange, inflight, &call, response).await
-            }
-            Err(NoResponse::Gone) => Next::Gone,
-            Err(NoResponse::Reset(reason)) => {
-                self.context.caused_by("BackendBroke");
-                self.context.grpc_status.set(request.is_grpc_call.then(|| GrpcStatus::from_reset(reason)));
-                self.stream.transport.reset(reason);
-                // A route counts it like the 502 that an HTTP/1.1 client gets.
-                if !request.is_grpc_call {
-                    routed.responded(502);
-                }
-                Next::Abort
-            }
-            Err(NoResponse::Refused(refusal)) => {
-                tracing::debug!(listener = %worker.listener(), %refusal, "responding instead of a backend");
-                drop(inflight);
-                let is_endless = matches!(&refusal, Refusal::BadRequest(bad) if bad.hides_end());
-                // A login that is lost is lost for the client too.
-                let close = is_endless || !upload.discard(&mut self.stream) || logged_in;
-                self.refuse(worker, request, &refusal, close).await
-            }
+        let next = match next {
+            Some(next) => next,
+            None => Box::pin(self.revoke(worker, request)).await,
         };
         if let Some(status) = self.context.effective_status() {
             routed.responded(status);
@@ -207,6 +234,18 @@ impl Client {
             self.timeouts = timeouts;
         }
         Ok(destination)
+    }
+
+    /// Ends a request in progress whose client is no longer allowed.
+    async fn revoke(&mut self, worker: &HttpWorker, request: &RequestHead) -> Next {
+        tracing::debug!(listener = %worker.listener(), "ending a request of a client that is no longer allowed");
+        self.context.caused_by("Revoked");
+        if self.context.status.get().is_none() {
+            return self.refuse(worker, request, &Refusal::Forbidden { token: false }, true).await;
+        }
+        self.context.grpc_status.set(request.is_grpc_call.then_some(GrpcStatus::CANCELLED));
+        self.stream.transport.reset(Reason::CANCEL);
+        Next::Abort
     }
 
     /// Responds when no backend could, or when the request is invalid.
@@ -244,7 +283,7 @@ impl Client {
         response: &OwnResponse,
         unread: bool,
     ) -> Next {
-        let close = unread || !request.keep_alive || worker.is_draining();
+        let close = unread || !request.keep_alive || self.is_draining(worker);
         let connection = match (close, request.version) {
             (true, _) => Some("close"),
             (false, Version::Http10) => Some("keep-alive"),

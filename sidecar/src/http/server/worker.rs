@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
     sync::{Arc, atomic::Ordering},
     task::Waker,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption, Cache};
@@ -16,6 +16,7 @@ use tokio::{sync::watch, task::JoinSet};
 use crate::{
     balance::{BackendPicker, RetryBudget},
     http::{
+        auth::AccessSnapshot,
         filters::{Changes, Filters, State},
         message::{RequestHead, ResponseHead},
         metrics::{Counters, FailedHandshakes, Guards, WorkerCounters},
@@ -23,11 +24,18 @@ use crate::{
         stream::BufferedBytes,
         upstream::Upstream,
     },
-    net::{Phase, WorkerQueue, tls::Server},
+    net::{
+        Phase, WorkerQueue,
+        tls::{Admissions, Server},
+    },
 };
 
 /// Heads that one thread keeps for the next requests.
 const SCRATCHES: usize = 64;
+
+/// Time for a revoked client to finish its requests. After a CA rotation it reconnects with its new certificate, and
+/// none of them fails.
+const REVOCATION_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// What new connections begin with, if they begin with TLS.
 pub(super) type Tls = Arc<ArcSwapOption<Server>>;
@@ -58,10 +66,14 @@ pub(super) struct HttpWorker {
     pub(super) state: State,
     filters: RefCell<WorkerFilters>,
     draining: Cell<bool>,
+    pub(super) admissions: Rc<Admissions>,
+    /// The state of authentication at the last [review](Self::review_access).
+    access: RefCell<Option<AccessSnapshot>>,
+    access_generation: Cell<u64>,
     pub(super) tls: Tls,
     /// Those of the listener, of which the thread keeps a copy for as long as they are the same.
     settings: RefCell<Cache<Arc<ArcSwap<Settings>>, Arc<Settings>>>,
-    /// The connections, to be notified of a drain.
+    /// The connections and HTTP/2 stream slots, to be notified of a drain or a change of authentication.
     wakers: RefCell<Slab<Waker>>,
     pub(super) mirrors: Mirrors,
     #[expect(clippy::vec_box, reason = "they are moved in and out with each request")]
@@ -84,7 +96,7 @@ pub(super) struct Mirrors {
     pub(super) buffered: BufferedBytes,
 }
 
-/// A connection that is notified of a drain.
+/// Keeps a waker [registered](HttpWorker::register) until it is dropped.
 pub(super) struct Registered {
     worker: Rc<HttpWorker>,
     key: usize,
@@ -98,6 +110,7 @@ pub(in crate::http) struct Inflight {
 
 impl HttpWorker {
     pub(super) fn new(input: &mut WorkerInput) -> Self {
+        let filters = input.filters.borrow_and_update().clone();
         Self {
             upstream: Upstream::new(
                 Arc::clone(&input.listener),
@@ -109,7 +122,10 @@ impl HttpWorker {
             counters: Arc::clone(&input.counters),
             handshakes: Arc::clone(&input.handshakes),
             state: State::new(Arc::clone(&input.listener)),
-            filters: RefCell::new(Rc::new(input.filters.borrow_and_update().clone())),
+            admissions: Admissions::new(Arc::clone(&input.listener), REVOCATION_GRACE_PERIOD),
+            access: RefCell::new(filters.access_snapshot()),
+            access_generation: Cell::new(0),
+            filters: RefCell::new(Rc::new(filters)),
             draining: Cell::new(false),
             tls: Arc::clone(&input.tls),
             settings: RefCell::new(Cache::new(Arc::clone(&input.settings))),
@@ -121,12 +137,31 @@ impl HttpWorker {
 
     pub(super) fn enter(&self, phase: Phase) {
         self.draining.set(phase != Phase::Serving);
+        self.wake_all();
+    }
+
+    /// Has all requests in progress authorized again if the rules or credentials have changed.
+    pub(super) fn review_access(&self) {
+        let current = self.filters.borrow().access_snapshot();
+        if *self.access.borrow() != current {
+            self.access.replace(current);
+            self.access_generation.set(self.access_generation.get() + 1);
+            self.wake_all();
+        }
+    }
+
+    /// Returns a number that grows with each change of the rules or credentials.
+    pub(super) fn access_generation(&self) -> u64 {
+        self.access_generation.get()
+    }
+
+    fn wake_all(&self) {
         for (_, waker) in self.wakers.borrow().iter() {
             waker.wake_by_ref();
         }
     }
 
-    /// Wakes the connection at every drain.
+    /// Wakes a connection or stream at every drain and every change of authentication.
     pub(super) fn register(self: &Rc<Self>, waker: &Waker) -> Registered {
         let key = self.wakers.borrow_mut().insert(waker.clone());
         Registered { worker: Rc::clone(self), key }
@@ -148,6 +183,7 @@ impl HttpWorker {
     pub(super) fn replace_filters(&self, filters: Arc<Filters>) {
         self.state.forget();
         self.filters.replace(Rc::new(filters));
+        self.review_access();
     }
 
     pub(super) fn filters(&self) -> WorkerFilters {

@@ -1,6 +1,10 @@
 //! What a worker does for its listener: serves the connections that arrive, and follows changes.
 
-use std::{rc::Rc, sync::atomic::Ordering, time::Duration};
+use std::{
+    rc::Rc,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::{
     task::{JoinSet, spawn_local},
@@ -14,7 +18,7 @@ use super::{
     worker::{HttpWorker, WorkerInput},
 };
 
-/// How often idle connections to backends are looked through.
+/// How often idle connections to backends are looked through, and credentials are checked for changes.
 const SWEEP: Duration = Duration::from_secs(1);
 
 /// Serves the connections that arrive in the queue until it ends, or until the listener is dropped.
@@ -22,6 +26,9 @@ pub(super) async fn run(mut input: WorkerInput) {
     let worker = Rc::new(HttpWorker::new(&mut input));
     worker.upstream.update(input.picker.borrow_and_update().clone());
     let _giving_way = AbortOnDropHandle::new(spawn_local(Rc::clone(&worker.upstream).give_way()));
+    let tls = Arc::clone(&worker.tls);
+    let enforcing = Rc::clone(&worker.admissions).enforce(move || tls.load().as_ref()?.client_policy());
+    let _enforcing = AbortOnDropHandle::new(spawn_local(enforcing));
     let mut connections = JoinSet::new();
     let mut sweep = interval(SWEEP);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -60,6 +67,7 @@ pub(super) async fn run(mut input: WorkerInput) {
             }
             _ = sweep.tick() => {
                 worker.upstream.sweep(worker.settings().timeouts.keep_alive);
+                worker.review_access();
                 worker.state.flush();
             }
         }

@@ -1,7 +1,7 @@
 //! One connection of a client, from the worker's queue to its end: TLS, if the listener speaks it -> a backend -> a
 //! session, and another backend, if the first one leaves before a byte was exchanged.
 
-use std::{io, rc::Rc, time::Duration};
+use std::{future::poll_fn, io, rc::Rc, task::Poll, time::Duration};
 
 use super::{
     cancel,
@@ -18,7 +18,7 @@ use crate::net::{
     Accepted, Slot, Stream,
     postgres::{CancelKey, HEAD, NO},
     proxy_protocol::{self, Ends},
-    tls::Hello,
+    tls::{Admission, Hello},
 };
 
 /// Bytes of a request for TLS, and of its refusal.
@@ -29,6 +29,7 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, accepted: Accepted) {
     let _guard = worker.enter();
     let settings = worker.settings();
     let record = ConnectionRecord::begin(&worker, settings.access.as_ref());
+    let policy = settings.client_policy().map(|policy| policy.id());
     let Opened { mut client, request, ends, slot } = match open(&worker, &settings, accepted, &record).await {
         Ok(opened) => opened,
         Err(error) => return stays_out(&worker, &record, &error),
@@ -46,6 +47,9 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, accepted: Accepted) {
         return client.end_with_reset();
     };
     drop(name);
+    let admission = Admission::new(client.peer_certificates(), policy);
+    let _admitted =
+        poll_fn(|context| Poll::Ready(worker.admissions.register(&admission, context.waker()))).await;
     let passed = slot.passed.as_ref();
     let mut tried = TriedBackends::default();
     // Bytes that the client and a backend have exchanged before they were connected.
@@ -120,15 +124,16 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, accepted: Accepted) {
             }
         };
         let mut session = Session::new(&worker, &record, &settings, client, begun, exchanged, connection);
-        let ended = session.run().await;
+        let ended = session.run(&admission).await;
         if ended == Err(End::For(Cause::Idle)) {
             tracing::info!(listener = %worker.listener, idle = ?settings.idle, "closed a connection on which nothing moved for timeouts.idle");
         }
         match session.end(ended) {
             Rest::Client(stream, bytes) => (client, startup) = (stream, bytes),
             Rest::Broken(client, server) => {
-                // A side that has taken nothing for that time gets no more of it.
-                let idle = if ended == Err(End::For(Cause::Idle)) { Duration::ZERO } else { settings.idle };
+                // Neither a side that has stalled for that time nor a revoked client is waited for.
+                let is_urgent = matches!(ended, Err(End::For(Cause::Idle | Cause::Revoked)));
+                let idle = if is_urgent { Duration::ZERO } else { settings.idle };
                 return Box::pin(end_broken(client, server, idle)).await;
             }
             Rest::Nothing => return,

@@ -29,10 +29,12 @@ pub(super) enum Cause {
     BackendDown,
     /// Another backend has too few.
     Rebalanced,
+    /// The listener's TLS settings no longer allow the client.
+    Revoked,
 }
 
 impl Cause {
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::Handshake,
         Self::NoRoute,
         Self::Cancel,
@@ -45,6 +47,7 @@ impl Cause {
         Self::Idle,
         Self::BackendDown,
         Self::Rebalanced,
+        Self::Revoked,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -61,6 +64,7 @@ impl Cause {
             Self::Idle => "Idle",
             Self::BackendDown => "BackendDown",
             Self::Rebalanced => "Rebalanced",
+            Self::Revoked => "Revoked",
         }
     }
 }

@@ -141,7 +141,9 @@ impl TcpListener {
     }
 
     /// Other backends, routes, rules, settings, TLS or access log for the connections to come; name, address and port
-    /// stay, and so do the connections that are open. All of it takes over together, once all backend sets have synced
+    /// stay, and so do the open connections of clients that are still allowed.
+    ///
+    /// All of it takes over together, once all backend sets have synced
     /// or have had their time: a name never leads to a route whose backends are still being looked up. Workers get
     /// names, settings and backends one right after the other. Must be called within the control runtime.
     pub fn update(&self, config: &config::TcpListener, parts: TcpParts) {

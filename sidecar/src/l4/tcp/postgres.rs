@@ -37,7 +37,7 @@ pub(super) struct TlsNegotiation {
     /// The listener's TLS begins when the client requests it, and not with the first byte.
     starts: bool,
     /// Clients that do not request it are served as well.
-    allows_plain: bool,
+    pub(super) allows_plain: bool,
     /// The sidecar speaks TLS with the servers, so that clients cannot.
     server_tls: bool,
 }

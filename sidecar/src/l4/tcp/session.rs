@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     balance::{Busy, Outcome},
-    net::{Keepalive, Stream},
+    net::{Keepalive, Stream, tls::Admission},
 };
 
 /// What a client and a backend have exchanged before bytes just move.
@@ -140,12 +140,16 @@ impl<'a> Session<'a> {
     }
 
     /// Moves bytes until both sides have ended. It is borrowed, since a future holds what it is given twice.
-    pub(super) async fn run(&mut self) -> Result<(), End> {
+    pub(super) async fn run(&mut self, admission: &Admission) -> Result<(), End> {
         let connection = self.registered.shared();
         loop {
+            let moving = poll_fn(|context| match admission.must_close() {
+                true => Poll::Ready(Err(End::For(Cause::Revoked))),
+                false => self.poll(context),
+            });
             tokio::select! {
                 biased;
-                ended = poll_fn(|context| self.poll(context)) => return ended,
+                ended = moving => return ended,
                 cause = connection.end_requested() => {
                     let full = self.is_full();
                     if cause != Cause::Rebalanced || !(full || connection.was_used_since()) {

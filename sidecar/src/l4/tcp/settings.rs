@@ -7,7 +7,10 @@ use crds::config::{OnBackendDown, ProxyVersion, TcpListener};
 use super::postgres::TlsNegotiation;
 use crate::{
     l4::Access,
-    net::{Keepalive, tls::Server},
+    net::{
+        Keepalive,
+        tls::{ClientPolicy, Server},
+    },
 };
 
 /// How long a connection may be idle if there is no limit.
@@ -75,5 +78,12 @@ impl Settings {
             postgres: TlsNegotiation::of(config),
             by_name: !config.routes.is_empty(),
         }
+    }
+
+    /// Returns the clients that are allowed now, or `None` without client authentication.
+    pub(super) fn client_policy(&self) -> Option<ClientPolicy> {
+        let policy = self.tls.as_ref()?.client_policy()?;
+        let allows_plain = self.postgres.is_some_and(|negotiation| negotiation.allows_plain);
+        Some(if allows_plain { policy.allow_plain_text() } else { policy })
     }
 }

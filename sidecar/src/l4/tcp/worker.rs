@@ -12,9 +12,10 @@ use arc_swap::ArcSwap;
 use slab::Slab;
 use tokio::{
     sync::{mpsc, watch},
-    task::JoinSet,
+    task::{JoinSet, spawn_local},
     time::{Instant, sleep, sleep_until},
 };
+use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
 use super::{
@@ -29,7 +30,7 @@ use super::{
 use crate::{
     balance::{Backend, BackendPicker, PickHint, Recovery},
     l4::access::{Access, LogRecord},
-    net::{Accepted, Passed, WorkerQueue},
+    net::{Accepted, Passed, WorkerQueue, tls::Admissions},
     telemetry::journal::Journal,
 };
 
@@ -58,6 +59,7 @@ pub(super) struct TcpWorker {
     pub(super) keys: Arc<CancelKeys>,
     /// Marks connections as coming through this listener.
     pub(super) passed: Arc<Passed>,
+    pub(super) admissions: Rc<Admissions>,
     picker: RefCell<Arc<BackendPicker<Counters>>>,
     random: RefCell<fastrand::Rng>,
     journal: RefCell<Journal>,
@@ -96,7 +98,13 @@ impl TcpWorker {
         mut input: WorkerInput,
         serve: impl Fn(Rc<Self>, Accepted) -> F,
     ) {
+        // A byte stream has no point at which it could end gracefully, so there is no grace period.
+        let admissions = Admissions::new(Arc::clone(&input.listener), Duration::ZERO);
+        let settings = Arc::clone(&input.settings);
+        let enforcing = Rc::clone(&admissions).enforce(move || settings.load().client_policy());
+        let _enforcing = AbortOnDropHandle::new(spawn_local(enforcing));
         let worker = Rc::new(Self {
+            admissions,
             listener: input.listener,
             counters: input.counters,
             queue: input.queue,
@@ -191,6 +199,7 @@ impl TcpWorker {
             queue: Arc::clone(&route.queue),
             keys: Arc::clone(&self.keys),
             passed: Arc::clone(&self.passed),
+            admissions: Rc::clone(&self.admissions),
             picker: RefCell::new(Arc::new(BackendPicker::empty())),
             random: RefCell::new(fastrand::Rng::new()),
             journal: RefCell::default(),

@@ -4,7 +4,7 @@
 //! by its bytes: so curl, nginx and HAProxy take those of `openssl req -x509`, which webpki refuses as those of a CA. Those of version 1, which
 //! `openssl x509 -req` makes and webpki does not read, are taken from a CA of the file itself. Names, dates and purpose count for all of them.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
@@ -21,7 +21,7 @@ use rustls::{
 use webpki::RawPublicKeyEntity;
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate, x509::X509Version};
 
-use super::PROVIDER;
+use super::{PROVIDER, client_policy::ClientPolicy};
 use crate::{
     problem::{Problem, tls_error},
     watched_file::digest,
@@ -35,7 +35,7 @@ pub(super) struct Anchors {
     /// The same, for certificates of version 1.
     signers: Vec<Signer>,
     /// Digests of all.
-    themselves: HashSet<[u8; 32]>,
+    themselves: BTreeSet<[u8; 32]>,
     /// Their subjects, by which clients choose what to show.
     subjects: Vec<DistinguishedName>,
     /// One that may sign none is of an issuer which is not here: clients could not choose it by the subjects.
@@ -56,7 +56,7 @@ impl From<RootCertStore> for Anchors {
             subjects: authorities.subjects(),
             authorities,
             signers: Vec::new(),
-            themselves: HashSet::new(),
+            themselves: BTreeSet::new(),
             issued: false,
         }
     }
@@ -204,6 +204,11 @@ impl Clients {
             Some(builder.build().map_err(|error| Error::General(error.to_string())).map_err(tls_error)?)
         };
         Ok(Self { anchors, signed, required })
+    }
+
+    /// Returns the policy for open connections. The anchors must have been read from a file.
+    pub(super) fn policy(self: &Arc<Self>) -> ClientPolicy {
+        ClientPolicy::new(Arc::clone(self) as _, (&self.anchors.themselves, self.required))
     }
 }
 

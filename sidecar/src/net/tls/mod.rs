@@ -1,13 +1,15 @@
 //! TLS: settings -> files -> certificates and keys -> rustls configurations, which connections take as they are opened.
 //!
 //! A [`Server`] is a listener's side and a [`Client`] a site's; each follows its files. New content serves new connections
-//! once it is good, and a connection keeps what it was opened with. Where the settings say `identity` instead of files, both
-//! sides are [`MutualTls`]. Only by rustls, with ring.
+//! once it is good. An open connection stays for as long as its client is allowed, which [`Admissions`] enforces. Where the
+//! settings say `identity` instead of files, both sides are [`MutualTls`]. Only by rustls, with ring.
 
+mod admission;
 mod alpn_challenge;
 mod anchors;
 mod certificates;
 mod client;
+mod client_policy;
 mod current;
 mod error;
 mod explain;
@@ -28,8 +30,10 @@ mod workload;
 
 use std::sync::{Arc, LazyLock};
 
+pub use admission::{Admission, Admissions};
 pub use alpn_challenge::AlpnChallenge;
 pub use client::{Client, Peer, TlsStart};
+pub use client_policy::{ClientPolicy, PolicyId};
 pub(super) use explain::explain_later;
 pub use hello::Hello;
 pub use identity::Identity;

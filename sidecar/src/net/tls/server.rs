@@ -19,6 +19,7 @@ use super::{
     alpn_challenge::AlpnChallenge,
     anchors::{Anchors, Clients},
     certificates::{self, CertificateResolver, NamedCertificate, NamedCertificates},
+    client_policy::ClientPolicy,
     current::{Built, Current},
     error::no_certificate,
     explain::explain,
@@ -51,12 +52,19 @@ pub struct Server {
 
 /// The server's certificate, and which clients need one.
 enum Certificate {
-    Files(Current<ServerConfig>),
+    Files(Current<LoadedConfig>),
     /// With the certificate as PEM.
-    SelfSigned(Current<ServerConfig>, String),
+    SelfSigned(Current<LoadedConfig>, String),
     /// It only has those for other names, as they are issued.
-    Acme(Current<ServerConfig>),
+    Acme(Current<LoadedConfig>),
     Identity(MutualTls),
+}
+
+/// The settings of a listener with the current contents of its files.
+pub(super) struct LoadedConfig {
+    /// Has its own ticket key and session cache, so that no session is resumed across a change of the CAs.
+    config: Arc<ServerConfig>,
+    client_policy: Option<ClientPolicy>,
 }
 
 impl Server {
@@ -137,7 +145,7 @@ impl Server {
     async fn handshake(&self, begun: &[u8], socket: Socket) -> io::Result<Stream> {
         let config = match &self.certificate {
             Certificate::Files(config) | Certificate::SelfSigned(config, _) | Certificate::Acme(config) => {
-                config.value()
+                Arc::clone(&config.value().config)
             }
             Certificate::Identity(mutual) => mutual.server().map_err(io::Error::other)?,
         };
@@ -173,6 +181,14 @@ impl Server {
         Err(io::Error::other("an authority has seen the proof that it came for"))
     }
 
+    /// Returns the clients that are allowed now, or `None` without client authentication.
+    pub fn client_policy(&self) -> Option<ClientPolicy> {
+        match &self.certificate {
+            Certificate::Identity(mutual) => Some(mutual.client_policy()),
+            _ => self.watched()?.value().client_policy.clone(),
+        }
+    }
+
     /// The certificate as PEM where it is self-signed, so that clients can be configured to trust it.
     pub fn self_signed_pem(&self) -> Option<&str> {
         match &self.certificate {
@@ -182,7 +198,7 @@ impl Server {
     }
 
     /// What follows files.
-    pub(super) fn watched(&self) -> Option<&Current<ServerConfig>> {
+    pub(super) fn watched(&self) -> Option<&Current<LoadedConfig>> {
         match &self.certificate {
             Certificate::Files(config) | Certificate::SelfSigned(config, _) | Certificate::Acme(config) => {
                 Some(config)
@@ -240,17 +256,17 @@ fn config(
     clients: Option<Anchors>,
     mode: ClientCaMode,
     spoken: &Spoken,
-) -> Result<Built<ServerConfig>, Problem> {
+) -> Result<Built<LoadedConfig>, Problem> {
     let builder = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
         .with_protocol_versions(&spoken.versions)
         .map_err(tls_error)?;
     let expires = pair.as_ref().map(|pair| pair.expires);
     let resolver = CertificateResolver::new(pair.map(NamedCertificate::of), NamedCertificates::clone(others));
+    let clients = clients.map(|anchors| Clients::new(Arc::new(anchors), mode == ClientCaMode::Required));
+    let clients = clients.transpose()?.map(Arc::new);
+    let client_policy = clients.as_ref().map(Clients::policy);
     let mut config = match clients {
-        Some(anchors) => {
-            let clients = Clients::new(Arc::new(anchors), mode == ClientCaMode::Required)?;
-            builder.with_client_cert_verifier(Arc::new(clients))
-        }
+        Some(clients) => builder.with_client_cert_verifier(clients),
         None => builder.with_no_client_auth(),
     }
     .with_cert_resolver(Arc::new(resolver));
@@ -258,5 +274,5 @@ fn config(
     config.ignore_client_order = true;
     // Sessions are resumed from tickets that clients keep: nothing is stored, and threads share no lock.
     config.ticketer = Ticketer::new().map_err(tls_error)?;
-    Ok(Built { value: config, expires })
+    Ok(Built { value: LoadedConfig { config: Arc::new(config), client_policy }, expires })
 }

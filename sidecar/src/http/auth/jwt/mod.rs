@@ -13,7 +13,7 @@ mod stats;
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzzing;
 
-use std::{rc::Rc, sync::Arc};
+use std::{any::Any, rc::Rc, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 pub(in crate::http) use cache::{Tokens, UsedKeys};
@@ -43,7 +43,7 @@ const ALL: [JwtAlgorithm; 9] = [
 ];
 
 /// Verifies the tokens of one issuer.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Verifier {
     source: Arc<Source>,
     header: String,
@@ -124,6 +124,20 @@ impl Verifier {
             claim_headers: settings.claim_headers.clone(),
             validations: algorithms.iter().map(validation).collect(),
         })
+    }
+
+    /// Returns a verifier that also accepts expired tokens.
+    pub(super) fn ignoring_expiry(&self) -> Self {
+        let mut verifier = self.clone();
+        for (_, validation) in &mut verifier.validations {
+            validation.validate_exp = false;
+        }
+        verifier
+    }
+
+    /// Returns the key set in use, to detect its replacement.
+    pub(super) fn key_set(&self) -> Option<Arc<dyn Any>> {
+        Some(self.source.current()?)
     }
 
     pub(super) fn check(&self, request: &RequestHead, rules: &Rules, tokens: &mut Tokens) -> TokenOutcome {

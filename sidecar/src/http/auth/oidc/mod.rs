@@ -23,7 +23,7 @@ pub(super) mod fuzzing;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{any::Any, sync::Arc};
 
 use crds::config::Oidc;
 use futures::{
@@ -214,6 +214,17 @@ impl Login {
         // A client that takes no cookies, such as a proxy that only asks, goes on for as long as the issuer takes its own refresh token.
         self.renewals.forget(&id(&digest(&cookie)));
         self.find(visit)
+    }
+
+    /// Returns the user in the request's cookie, without checking the session's age or refreshing it.
+    pub(super) fn cookie_user(&self, visit: &Visit<'_>) -> Option<User> {
+        let session = self.open(&self.jar(visit).session(visit.request)?)?;
+        Some(User { session, cookies: None })
+    }
+
+    /// Returns the cookie secrets in use, to detect their replacement.
+    pub(super) fn cookie_secrets(&self) -> Arc<dyn Any> {
+        self.registration.seals()
     }
 
     /// `cookie` is the digest of the session's cookie.

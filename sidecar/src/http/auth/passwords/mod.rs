@@ -100,10 +100,14 @@ impl Verifier {
         })
     }
 
+    pub(super) fn passwords(&self) -> Arc<Passwords> {
+        Arc::clone(&self.file.current())
+    }
+
     /// None for a request without name and password.
     pub(super) fn check(self: &Arc<Self>, visit: &Visit<'_>) -> Option<Result<Admitted, Checked<'static>>> {
         let credentials = Credentials::of(visit.request.fields.get("authorization")?)?;
-        let passwords = Arc::clone(&self.file.current());
+        let passwords = self.passwords();
         let digest = self.digest(&credentials);
         Some(match self.known(&passwords, &digest) {
             Some(true) => Ok(Admitted {

@@ -208,7 +208,8 @@ impl<'a> RequestLog<'a> {
 impl Drop for RequestLog<'_> {
     fn drop(&mut self) {
         if !self.ended {
-            self.context.caused_by("CutOff");
+            let is_revoked = self.context.peer.admission.must_close();
+            self.context.caused_by(if is_revoked { "Revoked" } else { "CutOff" });
         }
         if let Some(access) = self.filters.access()
             && self.is_wanted(access)

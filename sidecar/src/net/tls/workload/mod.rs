@@ -3,20 +3,28 @@
 //! The writer of the files does not matter here. What cannot be used never replaces what can.
 
 mod mutual;
+mod rotation;
 
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use crds::config::KeyPairFiles;
 pub use mutual::MutualTls;
-use rustls::{ClientConfig, RootCertStore, pki_types::CertificateDer, sign::SingleCertAndKey};
+use rustls::{
+    ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, TrustAnchor, UnixTime},
+    sign::SingleCertAndKey,
+};
 use tokio::sync::watch;
 use x509_parser::parse_x509_certificate;
 
+use self::rotation::CaRotation;
 use super::{
     PROVIDER,
+    anchors::signed_by,
     material::{Contents, KeyPair, Named, PairPaths, Paths},
     peers::account,
 };
@@ -47,12 +55,14 @@ pub struct Credentials {
     /// When the next of them does, in seconds since 1970.
     roots_until: i64,
     fingerprint: Vec<u64>,
+    rotation: CaRotation,
 }
 
 /// A certificate of the sidecar's own, with its key.
 #[derive(Debug)]
 pub struct OwnCertificate {
     certified: Arc<SingleCertAndKey>,
+    chain: Vec<CertificateDer<'static>>,
     /// Of its one URI: peers are of the same.
     trust_domain: String,
     /// In seconds since 1970.
@@ -79,7 +89,8 @@ impl WorkloadIdentity {
         if self.0.borrow().as_ref().is_some_and(same) {
             return Ok(false);
         }
-        self.0.send_replace(Some(Arc::new(found.parse(fingerprint)?)));
+        let rotation = self.current().map(|previous| previous.rotation.clone()).unwrap_or_default();
+        self.0.send_replace(Some(Arc::new(found.parse(fingerprint, rotation)?)));
         Ok(true)
     }
 }
@@ -130,8 +141,19 @@ impl OwnCertificate {
             let remedy = "its one URI must be as spiffe://cluster.local/ns/NAMESPACE/sa/ACCOUNT";
             return Err(Problem::new(format!("{path} names no ServiceAccount"), remedy));
         };
+        let chain = pair.certified.cert.clone();
         let certified = Arc::new(SingleCertAndKey::from(pair.certified));
-        Ok(Self { certified, trust_domain, issued, expires: pair.expires })
+        Ok(Self { certified, chain, trust_domain, issued, expires: pair.expires })
+    }
+
+    /// Returns the trusted CA that has signed this certificate.
+    fn issuer<'a>(&self, roots: &'a RootCertStore) -> Option<&'a TrustAnchor<'static>> {
+        let (leaf, intermediates) = self.chain.split_first()?;
+        // The certificate may have been issued by a clock that is ahead of ours.
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(now().max(self.issued).unsigned_abs()));
+        roots.roots.iter().find(|ca| {
+            signed_by(&RootCertStore { roots: vec![(*ca).clone()] }, leaf, intermediates, time).is_ok()
+        })
     }
 }
 
@@ -169,7 +191,7 @@ impl<'a> Found<'a> {
         std::iter::once(pair).chain(self.bundles.iter().map(Contents::fingerprint)).collect()
     }
 
-    fn parse(&self, fingerprint: Vec<u64>) -> Result<Credentials, Problem> {
+    fn parse(&self, fingerprint: Vec<u64>, mut rotation: CaRotation) -> Result<Credentials, Problem> {
         let pair = self.pair.as_ref().map(Contents::key_pair).transpose()?.flatten();
         let path = self.files.certificate.display().to_string();
         let own = pair.map(|pair| OwnCertificate::new(pair, &path)).transpose()?;
@@ -177,6 +199,11 @@ impl<'a> Found<'a> {
         for bundle in &self.bundles {
             roots_until = roots_until.min(bundle.add_valid_roots(&mut roots, now())?);
         }
-        Ok(Credentials { own, roots: Arc::new(roots), roots_until, fingerprint })
+        if let Some(own) = &own
+            && let Some(issuer) = own.issuer(&roots)
+        {
+            rotation.observe(issuer, &roots.roots, own.expires - own.issued, now());
+        }
+        Ok(Credentials { own, roots: Arc::new(roots), roots_until, fingerprint, rotation })
     }
 }

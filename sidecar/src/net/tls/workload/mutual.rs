@@ -8,8 +8,8 @@ use std::{fmt, sync::Arc};
 use arc_swap::ArcSwapOption;
 use crds::config::TlsVersion;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
-    SupportedProtocolVersion,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
+    SignatureScheme, SupportedProtocolVersion,
     client::{Resumption, danger::HandshakeSignatureValid},
     pki_types::{CertificateDer, UnixTime},
     server::{
@@ -22,6 +22,7 @@ use super::{Credentials, OwnCertificate, WorkloadIdentity};
 use crate::{
     net::tls::{
         PROVIDER,
+        client_policy::ClientPolicy,
         error::no_identity,
         peers::{Peers, Trusted},
         trust::Servers,
@@ -38,6 +39,7 @@ pub struct MutualTls {
     alpn: Vec<Vec<u8>>,
     server: Made<ServerConfig>,
     client: Made<ClientConfig>,
+    client_policy: Made<ClientPolicy>,
 }
 
 /// A value, and the credentials that it was made from.
@@ -53,6 +55,7 @@ impl MutualTls {
             alpn: alpn.iter().map(|name| name.to_vec()).collect(),
             server: Made::default(),
             client: Made::default(),
+            client_policy: Made::default(),
         }
     }
 
@@ -63,13 +66,7 @@ impl MutualTls {
     /// For the next connection that is accepted.
     pub fn server(&self) -> Result<Arc<ServerConfig>, Problem> {
         self.current(&self.server, |credentials, own| {
-            let clients = WebPkiClientVerifier::builder_with_provider(
-                Arc::clone(credentials.roots()),
-                Arc::clone(&PROVIDER),
-            );
-            let clients =
-                clients.build().map_err(|error| Error::General(error.to_string())).map_err(tls_error)?;
-            let verifier = Clients { signed: clients, peers: self.peers(own) };
+            let verifier = self.client_verifier(Arc::clone(credentials.roots()), own)?;
             let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
                 .with_protocol_versions(&self.versions)
                 .map_err(tls_error)?
@@ -97,6 +94,27 @@ impl MutualTls {
             config.resumption = Resumption::disabled();
             Ok(config)
         })
+    }
+
+    /// Returns the policy for connections that are already open. They do not depend on the sidecar's own certificate, so
+    /// the last policy stays in force while that is expired or a file is missing.
+    pub(in crate::net::tls) fn client_policy(&self) -> ClientPolicy {
+        let policy = self.current(&self.client_policy, |credentials, own| {
+            let mut roots = RootCertStore::clone(credentials.roots());
+            roots.extend(credentials.rotation.retired().iter().cloned());
+            let roots = Arc::new(roots);
+            let keys: Vec<&[u8]> = roots.roots.iter().map(|ca| &*ca.subject_public_key_info).collect();
+            let verifier = Arc::new(self.client_verifier(Arc::clone(&roots), own)?);
+            Ok(ClientPolicy::new(verifier, (keys, &self.trusted, own.trust_domain())))
+        });
+        let last = || self.client_policy.load().as_deref().map(|(_, policy)| Arc::clone(policy));
+        policy.ok().or_else(last).map_or_else(ClientPolicy::reject_all, Arc::unwrap_or_clone)
+    }
+
+    fn client_verifier(&self, roots: Arc<RootCertStore>, own: &OwnCertificate) -> Result<Clients, Problem> {
+        let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&PROVIDER));
+        let signed = builder.build().map_err(|error| Error::General(error.to_string())).map_err(tls_error)?;
+        Ok(Clients { signed, peers: self.peers(own) })
     }
 
     fn peers(&self, own: &OwnCertificate) -> Peers {

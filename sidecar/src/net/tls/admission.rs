@@ -1,0 +1,185 @@
+//! Applies changes of a listener's [`ClientPolicy`] to the connections that are already open.
+//!
+//! Each worker thread has one registry per listener, and one task that verifies its connections again after a change.
+//! A connection only reads a flag.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    sync::Arc,
+    task::Waker,
+    time::Duration,
+};
+
+use rustls::{
+    CertificateError, Error,
+    pki_types::{CertificateDer, UnixTime},
+};
+use slab::Slab;
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep},
+};
+
+use super::client_policy::{ClientPolicy, PolicyId, Presented};
+use crate::limits::OncePerMinute;
+
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Tells whether the client of one connection is still allowed.
+#[derive(Debug, Default)]
+pub struct Admission {
+    presented: Presented,
+    /// The policy that last allowed the client; `None` if the listener had no client authentication.
+    policy: Cell<Option<PolicyId>>,
+    state: Cell<AdmissionState>,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum AdmissionState {
+    #[default]
+    Allowed,
+    /// The client was revoked, and may finish what it has started.
+    Draining,
+    MustClose,
+}
+
+/// The open connections of one listener on one thread.
+pub struct Admissions {
+    listener: Arc<str>,
+    /// The time between the revocation of a client and the forced close of its connection.
+    grace_period: Duration,
+    entries: RefCell<Slab<AdmissionEntry>>,
+    /// The policy that allows all entries, while there is nothing left to do for it.
+    reviewed: Cell<Option<Option<PolicyId>>>,
+    log_limit: OncePerMinute,
+}
+
+struct AdmissionEntry {
+    admission: Rc<Admission>,
+    waker: Waker,
+    close_at: Option<Instant>,
+}
+
+/// Removes a connection from the registry when it is dropped.
+pub struct AdmissionGuard<'a> {
+    admissions: &'a Admissions,
+    key: usize,
+}
+
+impl Admission {
+    /// `certificates` is the client's chain, or `None` without TLS. `policy` must have been read before the handshake, so
+    /// that a change during the handshake is noticed.
+    pub fn new(certificates: Option<&[CertificateDer<'static>]>, policy: Option<PolicyId>) -> Rc<Self> {
+        let presented = match certificates {
+            None => Presented::PlainText,
+            Some([]) => Presented::NoCertificate,
+            Some([leaf, intermediates @ ..]) => Presented::Certificate {
+                leaf: leaf.clone(),
+                intermediates: intermediates.to_vec(),
+                time: UnixTime::now(),
+            },
+        };
+        Rc::new(Self { presented, policy: Cell::new(policy), state: Cell::default() })
+    }
+
+    /// Returns `false` once the listener has stopped verifying client certificates.
+    pub fn is_verified(&self) -> bool {
+        self.policy.get().is_some()
+    }
+
+    /// Returns `true` if the connection should end at the next opportunity.
+    pub fn is_revoked(&self) -> bool {
+        self.state.get() != AdmissionState::Allowed
+    }
+
+    /// Returns `true` if the grace period is over too.
+    pub fn must_close(&self) -> bool {
+        self.state.get() == AdmissionState::MustClose
+    }
+}
+
+impl Admissions {
+    pub fn new(listener: Arc<str>, grace_period: Duration) -> Rc<Self> {
+        Rc::new(Self {
+            listener,
+            grace_period,
+            entries: RefCell::default(),
+            reviewed: Cell::default(),
+            log_limit: OncePerMinute::default(),
+        })
+    }
+
+    /// Registers a connection, whose task `waker` wakes whenever its admission changes.
+    pub fn register(&self, admission: &Rc<Admission>, waker: &Waker) -> AdmissionGuard<'_> {
+        if self.reviewed.get() != Some(admission.policy.get()) {
+            self.reviewed.set(None);
+        }
+        let entry = AdmissionEntry { admission: Rc::clone(admission), waker: waker.clone(), close_at: None };
+        AdmissionGuard { admissions: self, key: self.entries.borrow_mut().insert(entry) }
+    }
+
+    /// Enforces the listener's current policy until the future is dropped.
+    pub async fn enforce(self: Rc<Self>, current_policy: impl Fn() -> Option<ClientPolicy>) {
+        loop {
+            sleep(REVIEW_INTERVAL).await;
+            let mut policy = current_policy();
+            let id = policy.as_ref().map(ClientPolicy::id);
+            if self.reviewed.replace(Some(id)) == Some(id) {
+                continue;
+            }
+            let keys: Vec<usize> = self.entries.borrow().iter().map(|(key, _)| key).collect();
+            for key in keys {
+                if self.review(key, policy.as_ref()) {
+                    // Verification is expensive, so requests run in between. A client that connects meanwhile must
+                    // not be checked against an older policy than the one that admitted it.
+                    yield_now().await;
+                    policy = current_policy();
+                    if policy.as_ref().map(ClientPolicy::id) != id {
+                        self.reviewed.set(None);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Applies a policy to one connection. Returns `true` if the client had to be verified.
+    fn review(&self, key: usize, policy: Option<&ClientPolicy>) -> bool {
+        let mut entries = self.entries.borrow_mut();
+        let Some(AdmissionEntry { admission, waker, close_at }) = entries.get_mut(key) else { return false };
+        let id = policy.map(ClientPolicy::id);
+        let is_outdated = close_at.is_none() && admission.policy.get() != id;
+        if is_outdated {
+            match policy.map_or(Ok(()), |policy| policy.verify(&admission.presented)) {
+                Ok(()) => admission.policy.set(id),
+                Err(error) => {
+                    self.log_revocation(&error);
+                    *close_at = Some(Instant::now() + self.grace_period);
+                }
+            }
+        }
+        if let Some(close_at) = *close_at {
+            let is_over = close_at <= Instant::now();
+            admission.state.set(if is_over { AdmissionState::MustClose } else { AdmissionState::Draining });
+            waker.wake_by_ref();
+            self.reviewed.set(None);
+        }
+        is_outdated
+    }
+
+    fn log_revocation(&self, error: &Error) {
+        if self.log_limit.is_due() {
+            let reason = match error {
+                Error::InvalidCertificate(CertificateError::Other(other)) => other.to_string(),
+                error => error.to_string(),
+            };
+            tracing::warn!(listener = %self.listener, reason, "closing connections of a client that is no longer allowed");
+        }
+    }
+}
+
+impl Drop for AdmissionGuard<'_> {
+    fn drop(&mut self) {
+        self.admissions.entries.borrow_mut().try_remove(self.key);
+    }
+}

@@ -1,0 +1,83 @@
+//! The clients that a listener's TLS settings allow, in a form that can be applied after the handshake.
+
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+};
+
+use rustls::{
+    Error,
+    pki_types::{CertificateDer, UnixTime},
+    server::danger::ClientCertVerifier,
+};
+
+use super::error::no_identity;
+
+/// A snapshot of a listener's client authentication. A listener without client authentication has none.
+#[derive(Debug, Clone)]
+pub struct ClientPolicy {
+    /// `None` rejects every client.
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    allows_plain_text: bool,
+    id: PolicyId,
+}
+
+/// Equal for policies that allow the same clients. Renewing the server's own certificate does not change it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PolicyId(u64);
+
+/// The credentials that a client presented when it connected.
+#[derive(Debug, Default)]
+pub(super) enum Presented {
+    #[default]
+    PlainText,
+    NoCertificate,
+    Certificate {
+        leaf: CertificateDer<'static>,
+        intermediates: Vec<CertificateDer<'static>>,
+        time: UnixTime,
+    },
+}
+
+impl ClientPolicy {
+    /// `inputs` must cover everything on which the decisions of `verifier` depend.
+    pub(super) fn new(verifier: Arc<dyn ClientCertVerifier>, inputs: impl Hash) -> Self {
+        Self { verifier: Some(verifier), allows_plain_text: false, id: PolicyId::new(inputs) }
+    }
+
+    pub(super) fn reject_all() -> Self {
+        Self { verifier: None, allows_plain_text: false, id: PolicyId::new(()) }
+    }
+
+    /// Also allows clients that never started TLS, which a PostgreSQL listener may do.
+    pub fn allow_plain_text(self) -> Self {
+        Self { allows_plain_text: true, id: PolicyId::new(self.id.0), ..self }
+    }
+
+    pub fn id(&self) -> PolicyId {
+        self.id
+    }
+
+    /// Verifies a certificate as of the time of its handshake, so that a connection may outlive it.
+    pub(super) fn verify(&self, presented: &Presented) -> Result<(), Error> {
+        if self.allows_plain_text && matches!(presented, Presented::PlainText) {
+            return Ok(());
+        }
+        let verifier = self.verifier.as_ref().ok_or_else(|| Error::General(no_identity().to_string()))?;
+        match presented {
+            Presented::Certificate { leaf, intermediates, time } => {
+                verifier.verify_client_cert(leaf, intermediates, *time).map(drop)
+            }
+            _ if verifier.client_auth_mandatory() => Err(Error::NoCertificatesPresented),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl PolicyId {
+    fn new(inputs: impl Hash) -> Self {
+        let mut hasher = DefaultHasher::new();
+        inputs.hash(&mut hasher);
+        Self(hasher.finish())
+    }
+}

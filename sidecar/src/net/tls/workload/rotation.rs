@@ -1,0 +1,86 @@
+//! Tells a routine rotation of the identity CA from the revocation of a CA.
+//!
+//! A connection can outlive the CA that signed its client's certificate. It stays open if that CA was *retired*: the
+//! sidecar's own certificate moved to another CA, and the old one remained trusted for at least one certificate lifetime,
+//! until everything it had signed was expired. A CA that disappears in any other way is revoked.
+
+use rustls::pki_types::TrustAnchor;
+
+/// The operator retires one CA in eight months.
+const MAX_RETIRED: usize = 4;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct CaRotation {
+    /// The CA that signed the sidecar's own certificate.
+    issuer: Option<TrustAnchor<'static>>,
+    /// The previous issuer while it is still trusted, and when it was superseded, in seconds since 1970.
+    superseded: Option<(TrustAnchor<'static>, i64)>,
+    retired: Vec<TrustAnchor<'static>>,
+}
+
+impl CaRotation {
+    /// Records a new snapshot of the identity. `lifetime` is that of the sidecar's own certificate, in seconds.
+    pub(super) fn observe(
+        &mut self,
+        issuer: &TrustAnchor<'static>,
+        trusted: &[TrustAnchor<'static>],
+        lifetime: i64,
+        now: i64,
+    ) {
+        if let Some(previous) = self.issuer.replace(issuer.clone()).filter(|previous| previous != issuer) {
+            self.superseded = Some((previous, now));
+        }
+        if let Some((removed, since)) = self.superseded.take_if(|(ca, _)| !trusted.contains(ca))
+            && now - since >= lifetime
+        {
+            self.retired.insert(0, removed);
+            self.retired.truncate(MAX_RETIRED);
+        }
+    }
+
+    /// Returns the CAs that only count for connections that are already open.
+    pub(super) fn retired(&self) -> &[TrustAnchor<'static>] {
+        &self.retired
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: i64 = 3600;
+
+    fn ca(name: &'static str) -> TrustAnchor<'static> {
+        let name = name.as_bytes();
+        TrustAnchor { subject: name.into(), subject_public_key_info: name.into(), name_constraints: None }
+    }
+
+    /// Replays snapshots, each with its hour, the sidecar's issuer and the trusted CAs.
+    fn retired(snapshots: &[(i64, &'static str, &[&'static str])]) -> Vec<TrustAnchor<'static>> {
+        let mut rotation = CaRotation::default();
+        for (hour, issuer, trusted) in snapshots {
+            let trusted: Vec<_> = trusted.iter().copied().map(ca).collect();
+            rotation.observe(&ca(issuer), &trusted, 24 * HOUR, hour * HOUR);
+        }
+        rotation.retired
+    }
+
+    #[test]
+    fn retires_ca_after_routine_rotation() {
+        let both = &["old", "new"][..];
+        let snapshots = [(0, "old", both), (17, "new", both), (33, "new", both), (49, "new", &["new"])];
+        assert_eq!(retired(&snapshots), [ca("old")]);
+    }
+
+    #[test]
+    fn revokes_ca_that_is_removed_early() {
+        let both = &["old", "new"][..];
+        assert_eq!(retired(&[(0, "old", &["old"]), (99, "new", &["new"])]), []);
+        assert_eq!(retired(&[(0, "old", both), (99, "new", both), (100, "new", &["new"])]), []);
+    }
+
+    #[test]
+    fn revokes_foreign_ca() {
+        assert_eq!(retired(&[(0, "ours", &["ours", "theirs"]), (99, "ours", &["ours"])]), []);
+    }
+}
