@@ -28,6 +28,7 @@ pub(super) struct Peer {
     pub(super) address: Option<SocketAddr>,
     /// Of the client's certificate, which the handshake has verified.
     pub(super) identity: Option<Identity>,
+    client_id: Option<Box<str>>,
     pub(super) admission: Rc<Admission>,
     /// It speaks TLS.
     pub(super) secure: bool,
@@ -69,10 +70,12 @@ impl Peer {
         passed: Option<Arc<Passed>>,
         policy: Option<PolicyId>,
     ) -> Self {
+        let identity = stream.peer_identity();
         Self {
             passed,
             address,
-            identity: stream.peer_identity(),
+            client_id: identity.as_ref().and_then(Identity::client_id),
+            identity,
             admission: Admission::new(stream.peer_certificates(), policy),
             secure: stream.is_tls(),
             shown: OnceCell::new(),
@@ -87,6 +90,11 @@ impl Peer {
     #[cfg(test)]
     pub(super) fn known_as(identity: Option<Identity>) -> Self {
         Self { identity, ..Self::default() }
+    }
+
+    /// Returns the identity in the client's certificate, for as long as the listener verifies certificates.
+    pub(super) fn client_id(&self) -> Option<&str> {
+        self.client_id.as_deref().filter(|_| self.admission.is_verified())
     }
 
     pub(super) fn origin(&self) -> Origin {

@@ -28,6 +28,8 @@ pub(super) struct LogRecord<'a> {
     pub(super) client: Option<SocketAddr>,
     /// The server name that the client sent in TLS.
     pub(super) host: Option<&'a str>,
+    /// The identity in the client's verified certificate.
+    pub(super) client_id: Option<&'a str>,
     /// From the client.
     pub(super) received: u64,
     /// To the client.
@@ -88,6 +90,9 @@ fn write(out: &mut Vec<u8>, format: AccessLogFormat, time: &[u8], record: &LogRe
     line.number("tries", Some(record.tries.into()));
     line.token("cause", record.cause.map(str::as_bytes));
     line.token("kind", Some(record.kind.name()));
+    if let Some(id) = record.client_id {
+        line.text("clientId", Some(id.as_bytes()));
+    }
     line.end();
 }
 
@@ -120,6 +125,7 @@ mod tests {
             listener: "db",
             client: Some(([127, 0, 0, 1], 40000).into()),
             host: Some("db.example.com"),
+            client_id: None,
             received: 1024,
             sent: 7,
             duration: Duration::from_micros(1_000_042),

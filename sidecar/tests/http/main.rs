@@ -8,6 +8,7 @@ mod balancing;
 mod bodies;
 mod body_size;
 mod caching;
+mod client_id;
 mod dead_application;
 mod external;
 mod failures;

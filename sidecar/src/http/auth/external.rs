@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use super::{Admitted, Checked, Decision, Visit, jwt::KeySets};
 use crate::{
     http::{
-        message::reads_as,
+        message::{CLIENT_ID, reads_as},
         reply::{HTML, OwnResponse, Refusal, TEXT},
     },
     problem::{Problem, REPORT},
@@ -30,7 +30,8 @@ const MOST: usize = 64 << 10;
 
 /// What the service's own request has instead, or has not. Some services go by headers that other proxies write: a client must not choose
 /// there what it is let in for.
-const OWN: [&str; 17] = [
+const OWN: [&str; 18] = [
+    CLIENT_ID,
     "content-length",
     "content-encoding",
     "content-type",
@@ -164,6 +165,9 @@ fn headers(visit: &Visit<'_>) -> HeaderMap {
         if let Ok(value) = HeaderValue::from_bytes(value) {
             headers.insert(name, value);
         }
+    }
+    if let Some(Ok(id)) = visit.peer.client_id().map(HeaderValue::from_str) {
+        headers.insert(CLIENT_ID, id);
     }
     headers
 }

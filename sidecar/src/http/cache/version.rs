@@ -16,7 +16,7 @@ use super::{
 use crate::{
     cache::VersionId,
     http::{
-        message::{Fields, Framing, RequestHead, ResponseHead},
+        message::{CLIENT_ID, Fields, Framing, RequestHead, ResponseHead, reads_as},
         upstream::body_range,
     },
 };
@@ -252,8 +252,9 @@ fn without_quotes(tag: &[u8]) -> &[u8] {
     tag.strip_prefix(b"\"").and_then(|tag| tag.strip_suffix(b"\"")).unwrap_or(tag)
 }
 
+/// The client's identity counts as `*`, because it is not among the request's own fields.
 fn varies_by_all(fields: &Fields) -> bool {
-    fields.all("vary").flat_map(members).any(|name| name == b"*")
+    fields.all("vary").flat_map(members).any(|name| name == b"*" || reads_as(name, CLIENT_ID))
 }
 
 fn varied(response: &Fields, request: &Fields) -> ([u8; 16], Box<[u8]>) {

@@ -8,6 +8,7 @@ mod acme_challenge;
 mod authentication;
 mod body_size;
 mod client_address;
+mod client_id;
 pub(super) mod forwarded_headers;
 mod own_paths;
 mod rate_limit;
@@ -52,7 +53,7 @@ use crate::{
 type Filter = for<'a> fn(&'a Filters, &mut Passing<'_>) -> Step<'a>;
 
 /// The first one to respond ends it.
-const ORDER: [Filter; 9] = [
+const ORDER: [Filter; 10] = [
     |filters, passing| acme_challenge::request(&filters.acme_challenge, passing),
     |filters, passing| client_address::request(&filters.proxies, passing),
     |filters, passing| filters.limits.request(passing),
@@ -61,6 +62,7 @@ const ORDER: [Filter; 9] = [
     |filters, passing| trace::request(filters.tracing.as_ref(), filters.spans.is_some(), passing),
     |_, passing| own_paths::request(passing),
     |_, passing| body_size::request(passing),
+    |_, passing| client_id::request(passing),
     |_, passing| forwarded_headers::request(passing),
 ];
 

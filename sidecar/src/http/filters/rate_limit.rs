@@ -6,7 +6,10 @@ use crds::config::{self, RateLimitScope};
 
 use super::{Passing, Response, Step};
 use crate::{
-    http::reply::Refusal,
+    http::{
+        message::{CLIENT_ID, reads_as},
+        reply::Refusal,
+    },
     limits::{Exceeded, RateLimit},
 };
 
@@ -85,6 +88,9 @@ impl Limit {
             (RateLimitScope::Client, _) => {
                 let (address, length) = client.address.map_or(([0; 16], 0), network);
                 question(&self.rate, &address[..length], now)
+            }
+            (RateLimitScope::Header, Some(name)) if reads_as(name.as_bytes(), CLIENT_ID) => {
+                question(&self.rate, passing.peer.client_id().unwrap_or_default().as_bytes(), now)
             }
             (RateLimitScope::Header, Some(name)) => {
                 question(&self.rate, request.fields.get(name).unwrap_or_default(), now)

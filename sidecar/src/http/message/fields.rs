@@ -197,6 +197,11 @@ impl Fields {
         self.all(name).next()
     }
 
+    /// Returns `true` if any field's name has this length. It is a cheap test for a rare name in all its spellings.
+    pub(crate) fn has_name_of_length(&self, length: usize) -> bool {
+        self.fields.iter().any(|field| (field.name_end - field.start) as usize == length)
+    }
+
     /// Each value of a field.
     pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &[u8]> {
         self.fields

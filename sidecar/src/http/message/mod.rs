@@ -29,7 +29,7 @@ pub(crate) use chunks::{BadChunks, Chunks, Flaw, Part};
 pub(crate) use fields::Fields;
 pub(crate) use framing::Framing;
 pub(crate) use grpc::GrpcStatus;
-pub(crate) use names::ProxyClaims;
+pub(crate) use names::{CLIENT_ID, ProxyClaims};
 pub(crate) use request::{About, Edits, Method, RequestHead};
 pub(crate) use response::{BadResponse, ResponseHead};
 pub(crate) use trailers::Trailers;

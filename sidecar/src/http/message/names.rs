@@ -2,6 +2,9 @@
 
 use super::reads_as;
 
+/// The request header with the identity in the client's verified certificate.
+pub(crate) const CLIENT_ID: &str = "sidecar-client-id";
+
 /// What goes on of that by which proxies say who a client is: X-Forwarded-*, X-Real-IP and Forwarded.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProxyClaims {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::http::message::{RequestHead, lines, reads_as};
+use crate::http::message::{CLIENT_ID, RequestHead, lines, reads_as};
 
 /// A request, and who has sent it.
 #[derive(Clone, Copy)]
@@ -27,7 +27,8 @@ impl<'a> RequestView<'a> {
         if name.eq_ignore_ascii_case("host") {
             return Some(Cow::Borrowed(self.head.host()));
         }
-        match self.reserved.iter().find(|own| reads_as(name.as_bytes(), own)) {
+        let mut reserved = self.reserved.iter().map(String::as_str).chain([CLIENT_ID]);
+        match reserved.find(|own| reads_as(name.as_bytes(), own)) {
             Some(own) => {
                 let is_it = |found: &[u8]| found.eq_ignore_ascii_case(own.as_bytes());
                 list(lines(self.added).filter(|(found, _)| is_it(found)).map(|(_, value)| value))

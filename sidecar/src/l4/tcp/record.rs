@@ -27,6 +27,7 @@ struct ConnectionContext {
     since: Instant,
     client: Option<SocketAddr>,
     host: Option<Box<str>>,
+    client_id: Option<Box<str>>,
     /// When the last backend was connected.
     connected: Option<Instant>,
     backend: Option<Arc<Backend<Counters>>>,
@@ -44,6 +45,7 @@ impl<'a> ConnectionRecord<'a> {
             since: Instant::now(),
             client: None,
             host: None,
+            client_id: None,
             connected: None,
             backend: None,
             tries: 0,
@@ -66,7 +68,10 @@ impl<'a> ConnectionRecord<'a> {
 
     /// The client has come in.
     pub(super) fn opened(&self, client: &Stream) {
-        self.update(|context| context.host = client.server_name().map(Into::into));
+        self.update(|context| {
+            context.host = client.server_name().map(Into::into);
+            context.client_id = client.peer_identity().and_then(|identity| identity.client_id());
+        });
     }
 
     /// The last backend that was tried, after so many.
@@ -107,6 +112,7 @@ impl Drop for ConnectionRecord<'_> {
                 listener: &self.worker.listener,
                 client: context.client,
                 host: context.host.as_deref(),
+                client_id: context.client_id.as_deref(),
                 received: context.moved.0,
                 sent: context.moved.1,
                 duration: context.since.elapsed(),

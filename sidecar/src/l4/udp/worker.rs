@@ -250,6 +250,7 @@ impl UdpWorker {
                 listener: &self.listener,
                 client: Some(upstream.client.address),
                 host: None,
+                client_id: None,
                 received: tally.received.get(),
                 sent: tally.sent.get(),
                 duration: tally.since.elapsed(),

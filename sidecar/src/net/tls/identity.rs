@@ -2,8 +2,12 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::CertificateDer;
 use x509_parser::{parse_x509_certificate, prelude::GeneralName};
+
+/// The ASCII characters that are percent-encoded in a [`Identity::client_id`].
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
 
 /// The names in a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,6 +42,15 @@ impl Identity {
         Some(identity)
     }
 
+    /// Returns the one name by which headers and logs identify the holder, in visible ASCII. Alternative names come before
+    /// the subject.
+    pub fn client_id(&self) -> Option<Box<str>> {
+        let alternatives = self.uris.iter().chain(&self.dns_names).chain(&self.emails);
+        let mut names = alternatives.chain(&self.common_name).chain(&self.ips).chain([&self.subject]);
+        let name = names.find(|name| !name.is_empty())?;
+        Some(utf8_percent_encode(name, ESCAPED).to_string().into())
+    }
+
     fn add(&mut self, name: &GeneralName<'_>) {
         match name {
             GeneralName::DNSName(name) => self.dns_names.push((*name).to_owned()),
@@ -58,6 +71,18 @@ mod tests {
     use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 
     use super::*;
+
+    #[test]
+    fn client_id_prefers_alternative_names() {
+        let mut identity = Identity::default();
+        assert_eq!(identity.client_id(), None);
+        identity.common_name = Some("Zoë 1%\r\n".into());
+        assert_eq!(identity.client_id().as_deref(), Some("Zo%C3%AB%201%25%0D%0A"));
+        identity.dns_names.push("spark.analytics".into());
+        assert_eq!(identity.client_id().as_deref(), Some("spark.analytics"));
+        identity.uris.push("spiffe://example.org/ns/a/sa/b".into());
+        assert_eq!(identity.client_id().as_deref(), Some("spiffe://example.org/ns/a/sa/b"));
+    }
 
     #[test]
     fn every_name_in_a_certificate_is_found() {

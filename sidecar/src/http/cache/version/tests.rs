@@ -39,6 +39,7 @@ fn only_what_every_authorized_client_may_have_is_kept() {
         "Cache-Control: max-age=5, No-Store\r\n",
         "Set-Cookie: a=b\r\n",
         "Vary: Origin, *\r\n",
+        "Vary: Sidecar-Client-Id\r\n",
         "Content-Range: bytes 0-9/10\r\n",
         "x-amz-server-side-encryption: aws:kms\r\n",
         "x-amz-server-side-encryption: aws:kms:dsse\r\n",

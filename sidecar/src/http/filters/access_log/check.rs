@@ -43,6 +43,7 @@ impl Access {
             kind: Kind::Check,
             route: None,
             grpc_status: None,
+            client_id: None,
         };
         let mut journal = Journal::default();
         journal.add(&self.lines, check.took, |out, time| {

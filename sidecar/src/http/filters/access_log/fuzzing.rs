@@ -74,6 +74,7 @@ fn nowhere(path: &[u8], redact: &Redact) {
         cause: None,
         route: None,
         grpc_status: None,
+        client_id: None,
     };
     for format in [AccessLogFormat::Json, AccessLogFormat::Text] {
         let mut line = Vec::new();

@@ -44,6 +44,8 @@ pub(super) struct LogRecord<'a> {
     /// The route that the request has matched.
     pub(super) route: Option<&'a str>,
     pub(super) grpc_status: Option<GrpcStatus>,
+    /// The identity in the client's verified certificate.
+    pub(super) client_id: Option<&'a str>,
 }
 
 /// What a line is about.
@@ -91,6 +93,9 @@ pub(super) fn write(out: &mut Vec<u8>, format: AccessLogFormat, redact: &Redact,
     if let Some(status) = record.grpc_status {
         line.token("grpcStatus", Some(status.name().as_bytes()));
     }
+    if let Some(id) = record.client_id {
+        line.text("clientId", Some(id.as_bytes()));
+    }
     line.end();
 }
 
@@ -125,6 +130,7 @@ mod tests {
         kind: Kind::Request,
         route: None,
         grpc_status: None,
+        client_id: None,
     };
 
     fn line(format: AccessLogFormat, record: &LogRecord<'_>) -> String {

@@ -175,6 +175,7 @@ impl<'a> RequestLog<'a> {
             kind: Kind::Request,
             route: self.route,
             grpc_status: self.context.grpc_status.get(),
+            client_id: peer.client_id(),
         });
     }
 
