@@ -40,6 +40,7 @@ mod passwords;
 mod proxies;
 mod retries;
 mod retry_policy;
+mod revocation;
 mod routes;
 #[path = "../cache/s3.rs"]
 #[allow(dead_code, reason = "other tests use the rest")]

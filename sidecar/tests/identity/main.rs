@@ -8,6 +8,7 @@ mod authority;
 mod directory;
 mod issuing;
 mod pods;
+mod revocation;
 #[path = "../process/support.rs"]
 #[allow(dead_code, reason = "the tests of the process need more of it")]
 mod support;

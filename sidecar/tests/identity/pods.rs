@@ -17,8 +17,8 @@ use crate::{
 };
 
 /// A sidecar, and the directory with its configuration, as the ConfigMap is mounted, and its identity.
-struct Pod {
-    sidecar: Sidecar,
+pub(crate) struct Pod {
+    pub(crate) sidecar: Sidecar,
     place: TempDir,
 }
 
@@ -34,13 +34,19 @@ impl Pod {
         Self { sidecar, place }
     }
 
+    pub(crate) fn reconfigure(&self, config: &str) {
+        let new = self.place.path().join("new.yaml");
+        fs::write(&new, config).unwrap();
+        fs::rename(new, self.place.path().join("config/sidecar.v2.yaml")).unwrap();
+    }
+
     fn identity(&self) -> PathBuf {
         self.place.path().join("identity")
     }
 }
 
 /// A pod that runs as this account, and its identity.
-fn pod(authority: &Authority, account: &str, config: &str) -> (Pod, Directory) {
+pub(crate) fn pod(authority: &Authority, account: &str, config: &str) -> (Pod, Directory) {
     let place = tempfile::tempdir().unwrap();
     let directory = Directory::new(&place.path().join("identity"), authority, account);
     (Pod::start(place, config), directory)
@@ -62,7 +68,7 @@ fn outbound(port: u16, server: u16, accounts: &str) -> String {
     )
 }
 
-fn at(port: u16) -> SocketAddr {
+pub(crate) fn at(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }
 

@@ -294,11 +294,7 @@ impl Visitor {
         Ok(Secure { client: PlainClient::connect(near).await, version, alpn })
     }
 
-    pub(crate) async fn handshake(
-        &self,
-        address: SocketAddr,
-        name: &str,
-    ) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) fn config(&self) -> ClientConfig {
         let builder = ClientConfig::builder_with_provider(default_provider().into())
             .with_protocol_versions(&self.versions)
             .unwrap()
@@ -308,9 +304,17 @@ impl Visitor {
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = self.alpn.iter().map(|protocol| protocol.to_vec()).collect();
+        config
+    }
+
+    pub(crate) async fn handshake(
+        &self,
+        address: SocketAddr,
+        name: &str,
+    ) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(name.to_owned()).unwrap();
         let stream = TcpStream::connect(address).await?;
-        in_time("a handshake", TlsConnector::from(Arc::new(config)).connect(name, stream)).await
+        in_time("a handshake", TlsConnector::from(Arc::new(self.config())).connect(name, stream)).await
     }
 }
 

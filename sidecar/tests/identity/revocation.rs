@@ -1,0 +1,117 @@
+//! Changes of accounts and CAs apply to open TCP connections between two sidecars.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    time::{Duration, SystemTime},
+};
+
+use e2e::DEADLINE;
+
+use crate::{
+    authority::Authority,
+    directory::{Directory, params},
+    pods::{Pod, at, pod},
+    support::{Backend, free_port, retry},
+};
+
+fn inbound(port: u16, application: &Backend, accounts: &str) -> String {
+    format!(
+        "tcp: [{{name: inbound, port: {port}, tls: {{identity: {{accounts: [{accounts}]}}}}, accessLog: {{errorsOnly: true}}, \
+         backends: [{{addresses: ['{}']}}]}}]",
+        application.address
+    )
+}
+
+/// A connection through the sidecar of a client.
+struct Connection {
+    stream: TcpStream,
+    _pod: (Pod, Directory),
+}
+
+impl Connection {
+    fn open(authority: &Authority, account: &str, server: u16) -> Self {
+        let port = free_port();
+        let config = format!(
+            "tcp: [{{name: outbound, port: {port}, backendTls: {{identity: {{accounts: [storage/orders]}}}}, \
+             backends: [{{addresses: ['127.0.0.1:{server}']}}]}}]"
+        );
+        let pod = pod(authority, account, &config);
+        pod.0.sidecar.wait_ready();
+        let stream = TcpStream::connect(at(port)).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        let mut connection = Self { stream, _pod: pod };
+        assert!(connection.is_served());
+        connection
+    }
+
+    fn is_served(&mut self) -> bool {
+        let mut response = *b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na";
+        self.stream.write_all(b"GET / HTTP/1.1\r\n\r\n").is_ok()
+            && self.stream.read_exact(&mut response).is_ok()
+    }
+}
+
+#[test]
+fn removed_account_loses_tcp_connection() {
+    let authority = Authority::named("ca");
+    let application = Backend::start("a");
+    let port = free_port();
+    let (server, _identity) = pod(&authority, "storage/orders", &inbound(port, &application, "shop/*"));
+    server.sidecar.wait_ready();
+    let mut allowed = Connection::open(&authority, "shop/web", port);
+    let mut revoked = Connection::open(&authority, "shop/batch", port);
+    server.reconfigure(&inbound(port, &application, "shop/web"));
+    retry("the reset", || (!revoked.is_served()).then_some(()));
+    let line = retry("the access log", || {
+        server.sidecar.log().lines().find(|line| line.contains(r#""cause":"Revoked""#)).map(str::to_owned)
+    });
+    assert!(line.contains(r#""clientId":"spiffe://cluster.local/ns/shop/sa/batch""#), "{line}");
+    assert!(allowed.is_served());
+}
+
+#[test]
+fn replaced_ca_loses_tcp_connection() {
+    let old = Authority::named("old");
+    let new = Authority::named("new");
+    let application = Backend::start("a");
+    let port = free_port();
+    let (server, identity) = pod(&old, "storage/orders", &inbound(port, &application, "shop/web"));
+    server.sidecar.wait_ready();
+    let mut connection = Connection::open(&old, "shop/web", port);
+    identity.trust(&[&new]);
+    retry("the reset", || (!connection.is_served()).then_some(()));
+}
+
+#[test]
+fn routine_ca_rotation_keeps_tcp_connection() {
+    let old = Authority::named("old");
+    let new = Authority::named("new");
+    let application = Backend::start("a");
+    let port = free_port();
+    let (server, identity) = pod(&old, "storage/orders", &inbound(port, &application, "shop/*"));
+    server.sidecar.wait_ready();
+    let mut allowed = Connection::open(&old, "shop/web", port);
+    let mut witness = Connection::open(&old, "shop/batch", port);
+    identity.trust(&[&old, &new]);
+    // The old CA must stay trusted for one certificate lifetime. A short lifetime in the future cannot expire early.
+    let lifetime = Duration::from_secs(1);
+    let renew = |hours: u64| {
+        let expiry = || server.sidecar.metric("sidecar_identity_expiry_timestamp_seconds");
+        let before = expiry();
+        let mut renewed = params("storage/orders");
+        renewed.not_before = (SystemTime::now() + Duration::from_secs(hours * 3600)).into();
+        renewed.not_after = renewed.not_before + lifetime;
+        identity.certify(&new, &renewed);
+        retry("the new certificate", || (expiry() != before).then_some(()));
+    };
+    renew(1);
+    let superseded = SystemTime::now();
+    retry("the end of the overlap", || (SystemTime::now() > superseded + lifetime).then_some(()));
+    identity.trust(&[&new]);
+    renew(2);
+    // Once the other account is disconnected, both connections have been verified again.
+    server.reconfigure(&inbound(port, &application, "shop/web"));
+    retry("the reset", || (!witness.is_served()).then_some(()));
+    assert!(allowed.is_served() && allowed.is_served());
+}
