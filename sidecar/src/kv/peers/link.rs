@@ -3,8 +3,11 @@
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
+    future::poll_fn,
     io,
+    pin::Pin,
     rc::Rc,
+    task::Poll,
     time::Duration,
 };
 
@@ -16,6 +19,7 @@ use tokio::{
 };
 
 use super::Peers;
+use crate::net::tls::Admission;
 
 /// Read at once.
 const PIECE: usize = 8 * 1024;
@@ -27,7 +31,11 @@ const STUCK: Duration = Duration::from_secs(20);
 pub(in crate::kv) trait Duplex: AsyncRead + AsyncWrite {}
 impl<T: AsyncRead + AsyncWrite> Duplex for T {}
 
-pub(in crate::kv) type PeerStream = std::pin::Pin<Box<dyn Duplex>>;
+/// An authenticated connection with a peer.
+pub(in crate::kv) struct PeerStream {
+    pub(super) io: Pin<Box<dyn Duplex>>,
+    pub(super) admission: Rc<Admission>,
+}
 
 /// What waits to be sent on a connection.
 #[derive(Default)]
@@ -66,9 +74,13 @@ impl Link {
     }
 }
 
-/// Carries bytes until either side ends the connection.
+/// Carries bytes until either side ends the connection, or the peer is no longer trusted.
 pub(super) async fn serve(peers: &Rc<Peers>, id: ConnectionId, link: &Link, stream: PeerStream) {
-    let (mut input, mut output) = split(stream);
+    let PeerStream { io, admission } = stream;
+    let _admitted =
+        poll_fn(|context| Poll::Ready(peers.admissions.register(&admission, context.waker()))).await;
+    let revoked = poll_fn(|_| if admission.must_close() { Poll::Ready(()) } else { Poll::Pending });
+    let (mut input, mut output) = split(io);
     let reading = async {
         let mut piece = vec![0; PIECE];
         while let Ok(count @ 1..) = input.read(&mut piece).await {
@@ -88,6 +100,7 @@ pub(super) async fn serve(peers: &Rc<Peers>, id: ConnectionId, link: &Link, stre
         timeout(STUCK, output.shutdown()).await?
     };
     let ended: io::Result<()> = tokio::select! {
+        () = revoked => Ok(()),
         () = reading => Ok(()),
         ended = writing => ended,
     };

@@ -16,6 +16,7 @@ use std::{
     net::SocketAddr,
     rc::Rc,
     sync::Arc,
+    time::Duration,
 };
 
 use ::kv::{CloseReason, ConnectionId, Output};
@@ -23,6 +24,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinSet, spawn_local, yield_now},
 };
+use tokio_util::task::AbortOnDropHandle;
 
 pub(super) use self::network::Sockets;
 use self::{
@@ -36,7 +38,7 @@ pub use self::{
 use super::{local::Local, log_limiter::LogLimiter};
 use crate::{
     discovery::Backends,
-    net::{Socket, WorkerQueue},
+    net::{Socket, WorkerQueue, tls::Admissions},
 };
 
 /// Connections that peers have opened, at most: of a thousand peers, each has thirteen.
@@ -48,6 +50,7 @@ pub(super) struct Peers {
     /// None while there are to be no peers.
     network: RefCell<Option<Rc<dyn Network>>>,
     links: RefCell<BTreeMap<ConnectionId, Rc<Link>>>,
+    admissions: Rc<Admissions>,
     last: Cell<u64>,
     accepted: Arc<Semaphore>,
     log_limiter: LogLimiter,
@@ -59,6 +62,7 @@ impl Peers {
             local,
             network: RefCell::default(),
             links: RefCell::default(),
+            admissions: Admissions::new("kv.peers".into(), Duration::ZERO),
             last: Cell::new(0),
             accepted: Arc::new(Semaphore::new(ACCEPTED)),
             log_limiter: LogLimiter::default(),
@@ -67,6 +71,10 @@ impl Peers {
 
     /// Does what the node has to do by itself, for as long as it runs.
     pub(super) async fn run(self: Rc<Self>) {
+        let peers = Rc::clone(&self);
+        let enforcing =
+            Rc::clone(&self.admissions).enforce(move || peers.network.borrow().as_ref()?.client_policy());
+        let _enforcing = AbortOnDropHandle::new(spawn_local(enforcing));
         loop {
             self.local.next_tick().await;
             self.local.node().tick(self.local.now());

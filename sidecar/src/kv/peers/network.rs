@@ -5,7 +5,10 @@ use std::{io, net::SocketAddr, time::Duration};
 use futures::future::LocalBoxFuture;
 
 use super::{link::PeerStream, trust::Trust};
-use crate::net::{Keepalive, Socket, Stream, Target, connect};
+use crate::net::{
+    Keepalive, Socket, Stream, Target, connect,
+    tls::{Admission, ClientPolicy, PolicyId},
+};
 
 const CONNECT: Duration = Duration::from_secs(5);
 
@@ -14,6 +17,9 @@ pub(in crate::kv) trait Network {
     fn connect(&self, address: SocketAddr) -> LocalBoxFuture<'_, io::Result<PeerStream>>;
 
     fn accept(&self, socket: Socket) -> LocalBoxFuture<'_, io::Result<PeerStream>>;
+
+    /// Returns the peers that may stay connected, or `None` if peers are not authenticated.
+    fn client_policy(&self) -> Option<ClientPolicy>;
 }
 
 /// TCP, and what is agreed on above it.
@@ -25,15 +31,25 @@ impl Network for Sockets {
             let stream = connect(Target::new(&address.into(), None), &[], &[], CONNECT).await?;
             stream.socket().enable_keepalive(&Keepalive::default())?;
             let Stream::Plain(socket) = stream else { return Err(io::ErrorKind::Unsupported.into()) };
+            let policy = self.client_policy().map(|policy| policy.id());
             let stream = self.0.connect(socket).await?;
-            Ok(Box::pin(stream) as PeerStream)
+            Ok(admit(stream, policy))
         })
     }
 
     fn accept(&self, socket: Socket) -> LocalBoxFuture<'_, io::Result<PeerStream>> {
         Box::pin(async move {
+            let policy = self.client_policy().map(|policy| policy.id());
             let stream = self.0.accept(socket).await?;
-            Ok(Box::pin(stream) as PeerStream)
+            Ok(admit(stream, policy))
         })
     }
+
+    fn client_policy(&self) -> Option<ClientPolicy> {
+        self.0.client_policy()
+    }
+}
+
+fn admit(stream: Stream, policy: Option<PolicyId>) -> PeerStream {
+    PeerStream { admission: Admission::new(stream.peer_certificates(), policy), io: Box::pin(stream) }
 }

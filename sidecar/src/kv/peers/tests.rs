@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     kv::{kept_clock::KeptClock, local::Local},
-    net::{Socket, Tcp},
+    net::{Socket, Tcp, tls::ClientPolicy},
 };
 
 /// How stores are connected.
@@ -38,13 +38,17 @@ impl Network for Memory {
             let host = self.0.borrow().get(&address).cloned().ok_or(io::ErrorKind::ConnectionRefused)?;
             // Small, so that frames are cut and senders wait.
             let (near, far) = duplex(1000);
-            host.attach(Box::pin(far), None, None);
-            Ok(Box::pin(near) as PeerStream)
+            host.attach(PeerStream { io: Box::pin(far), admission: Rc::default() }, None, None);
+            Ok(PeerStream { io: Box::pin(near), admission: Rc::default() })
         })
     }
 
     fn accept(&self, _: Socket) -> LocalBoxFuture<'_, io::Result<PeerStream>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+
+    fn client_policy(&self) -> Option<ClientPolicy> {
+        None
     }
 }
 
@@ -234,9 +238,36 @@ async fn a_peer_that_takes_nothing_is_gone_within_25_seconds() {
         let store = Group::new(Over::Memory).start("a", KEY).await;
         let ((near, _far), link) = (duplex(10), Link::default());
         link.send(vec![0; 100]);
-        link::serve(&store.peers, ConnectionId(100), &link, Box::pin(near)).await;
+        link::serve(
+            &store.peers,
+            ConnectionId(100),
+            &link,
+            PeerStream { io: Box::pin(near), admission: Rc::default() },
+        )
+        .await;
     };
     timeout(Duration::from_secs(25), LocalSet::new().run_until(serving)).await.unwrap();
 }
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+#[tokio::test]
+async fn untrusted_peer_is_disconnected() {
+    let scenario = async {
+        let group = Group::new(Over::Tls);
+        let store = group.start("shop", "0123456789abcdef").await;
+        let peer = group.start("shop", "0123456789abcdef").await;
+        store.know(&[&peer]);
+        peer.know(&[&store]);
+        store.put("a", b"1");
+        peer.sees("a", Some(b"1")).await;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "fedcba9876543210").unwrap();
+        let key = SharedKey::read(file.path().to_str().unwrap()).unwrap();
+        store.peers.meet_by(Some(Rc::new(Sockets(Trust::Tls(Arc::new(key.certificate("shop").unwrap()))))));
+        while !store.peers.links.borrow().is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(30), tokio::task::LocalSet::new().run_until(scenario)).await.unwrap();
+}

@@ -7,7 +7,7 @@ use rustls::{ClientConfig, ServerConfig};
 use crate::{
     net::{
         Socket, Stream,
-        tls::{Mutual, MutualFiles, MutualTls, accept_peer, connect_peer},
+        tls::{ClientPolicy, Mutual, MutualFiles, MutualTls, accept_peer, connect_peer},
     },
     problem::Problem,
 };
@@ -17,6 +17,9 @@ pub trait Credentials: Send + Sync {
     fn client(&self) -> Result<Arc<ClientConfig>, Problem>;
 
     fn server(&self) -> Result<Arc<ServerConfig>, Problem>;
+
+    /// Returns the peers that may stay connected. A peer has one certificate for both directions.
+    fn client_policy(&self) -> ClientPolicy;
 }
 
 #[derive(Clone)]
@@ -28,6 +31,14 @@ pub enum Trust {
 }
 
 impl Trust {
+    pub(super) fn client_policy(&self) -> Option<ClientPolicy> {
+        match self {
+            Self::NoPeer => Some(ClientPolicy::reject_all()),
+            Self::PlainText => None,
+            Self::Tls(credentials) => Some(credentials.client_policy()),
+        }
+    }
+
     pub(super) async fn connect(&self, socket: Socket) -> io::Result<Stream> {
         match self {
             Self::NoPeer => Err(no_identity()),
@@ -61,6 +72,10 @@ impl Credentials for Mutual {
     fn server(&self) -> Result<Arc<ServerConfig>, Problem> {
         Ok(Arc::clone(&self.server))
     }
+
+    fn client_policy(&self) -> ClientPolicy {
+        self.client_policy.clone()
+    }
 }
 
 impl Credentials for MutualTls {
@@ -71,6 +86,10 @@ impl Credentials for MutualTls {
     fn server(&self) -> Result<Arc<ServerConfig>, Problem> {
         Self::server(self)
     }
+
+    fn client_policy(&self) -> ClientPolicy {
+        Self::client_policy(self)
+    }
 }
 
 impl Credentials for MutualFiles {
@@ -80,5 +99,9 @@ impl Credentials for MutualFiles {
 
     fn server(&self) -> Result<Arc<ServerConfig>, Problem> {
         self.current().server()
+    }
+
+    fn client_policy(&self) -> ClientPolicy {
+        self.current().client_policy.clone()
     }
 }

@@ -206,9 +206,11 @@ impl Clients {
         Ok(Self { anchors, signed, required })
     }
 
-    /// Returns the policy for open connections. The anchors must have been read from a file.
+    /// Returns the policy for open connections.
     pub(super) fn policy(self: &Arc<Self>) -> ClientPolicy {
-        ClientPolicy::new(Arc::clone(self) as _, (&self.anchors.themselves, self.required))
+        let authorities = self.anchors.authorities.roots.iter();
+        let keys: Vec<&[u8]> = authorities.map(|ca| &*ca.subject_public_key_info).collect();
+        ClientPolicy::new(Arc::clone(self) as _, (keys, &self.anchors.themselves, self.required))
     }
 }
 

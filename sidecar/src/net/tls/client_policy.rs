@@ -45,7 +45,7 @@ impl ClientPolicy {
         Self { verifier: Some(verifier), allows_plain_text: false, id: PolicyId::new(inputs) }
     }
 
-    pub(super) fn reject_all() -> Self {
+    pub fn reject_all() -> Self {
         Self { verifier: None, allows_plain_text: false, id: PolicyId::new(()) }
     }
 

@@ -19,6 +19,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::{
     PROVIDER,
     anchors::{Anchors, Clients},
+    client_policy::ClientPolicy,
     current::{Built, Current},
     error::no_certificate,
     explain::explain,
@@ -39,6 +40,7 @@ const NAME: &str = "peer";
 pub struct Mutual {
     pub client: Arc<ClientConfig>,
     pub server: Arc<ServerConfig>,
+    pub client_policy: ClientPolicy,
 }
 
 /// The same from files, as they are now.
@@ -53,6 +55,7 @@ impl Mutual {
     fn trusting(certified: CertifiedKey, anchors: Anchors) -> Result<Self, Problem> {
         let (resolver, anchors) = (Arc::new(SingleCertAndKey::from(certified)), Arc::new(anchors));
         let clients = Arc::new(Clients::new(Arc::clone(&anchors), true)?);
+        let client_policy = clients.policy();
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_protocol_versions(&[&TLS13])
             .map_err(tls_error)?
@@ -68,7 +71,7 @@ impl Mutual {
             .with_custom_certificate_verifier(Arc::new(Servers::Nameless(anchors)))
             .with_client_cert_resolver(resolver);
         client.resumption = Resumption::disabled();
-        Ok(Self { client: Arc::new(client), server: Arc::new(server) })
+        Ok(Self { client: Arc::new(client), server: Arc::new(server), client_policy })
     }
 }
 

@@ -98,7 +98,7 @@ impl MutualTls {
 
     /// Returns the policy for connections that are already open. They do not depend on the sidecar's own certificate, so
     /// the last policy stays in force while that is expired or a file is missing.
-    pub(in crate::net::tls) fn client_policy(&self) -> ClientPolicy {
+    pub fn client_policy(&self) -> ClientPolicy {
         let policy = self.current(&self.client_policy, |credentials, own| {
             let mut roots = RootCertStore::clone(credentials.roots());
             roots.extend(credentials.rotation.retired().iter().cloned());
