@@ -1,8 +1,9 @@
 //! What older sidecars get of a configuration: what they do not know, they would ignore.
 
 use super::{
-    Authentication, BackendSource, HttpListener, HttpRoute, NEWEST_VERSION, RateLimitScope, SidecarConfig,
-    Site, TcpListener, UnresolvedBackend, VERSION, WeightedSource,
+    Authentication, BackendSource, Expression, FieldMatchType, HttpListener, HttpRoute, NEWEST_VERSION,
+    PathMatch, PathMatchType, RateLimitScope, SidecarConfig, Site, TcpListener, UnresolvedBackend, VERSION,
+    WeightedSource,
 };
 
 /// The first version with identities, the first with routes of HTTP listeners and with captured names, and the first that knows clients
@@ -20,6 +21,12 @@ const _: () = assert!(ROUTE_RETRIES == NEWEST_VERSION);
 /// older sidecars log these fields and ignore them.
 const ROUTED_SERVICE_FIELDS: u32 = 5;
 
+/// The first version with all of RE2. Older sidecars reject a whole configuration for one pattern that they cannot compile.
+const FULL_RE2: u32 = 5;
+
+/// Replaces such a pattern for older sidecars.
+const NEVER_MATCHES: &str = r"\b\B";
+
 impl SidecarConfig {
     /// The version that a sidecar must know to do all of this.
     pub fn version(&self) -> u32 {
@@ -35,7 +42,8 @@ impl SidecarConfig {
         let split = routes().any(HttpRoute::splits_by_user).then_some(PROXIES);
         let retry = routes().any(|route| route.retry.is_some()).then_some(ROUTE_RETRIES);
         let parts = captured.into_iter().chain(composed).chain(grpc).chain(keys).chain(split).chain(retry);
-        http.chain(tcp).chain(parts).max().unwrap_or(VERSION)
+        let re2 = self.http.iter().any(HttpListener::needs_full_re2).then_some(FULL_RE2);
+        http.chain(tcp).chain(parts).chain(re2).max().unwrap_or(VERSION)
     }
 
     /// The same for sidecars that know no newer version than this one. Listeners with identities are left out, and those with captured
@@ -72,6 +80,12 @@ impl SidecarConfig {
         if version < ROUTE_RETRIES {
             let routes = config.http.iter_mut().flat_map(|listener| &mut listener.routes);
             routes.for_each(|route| route.retry = None);
+        }
+        if version < FULL_RE2 {
+            let patterns = config.http.iter_mut().flat_map(HttpListener::patterns_mut);
+            for pattern in patterns.filter(|pattern| !Expression::is_legacy_compatible(pattern)) {
+                NEVER_MATCHES.clone_into(pattern);
+            }
         }
         if version < ROUTED_SERVICE_FIELDS {
             let routes = config.tcp.iter_mut().flat_map(|listener| &mut listener.routes);
@@ -113,6 +127,24 @@ impl HttpListener {
             (false, false, true) => IDENTITIES,
             (false, false, false) => VERSION,
         }
+    }
+
+    fn needs_full_re2(&self) -> bool {
+        self.clone().patterns_mut().any(|pattern| !Expression::is_legacy_compatible(pattern))
+    }
+
+    /// Returns all regular expressions of routes and of public requests.
+    fn patterns_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        fn path_pattern(path: &mut PathMatch) -> Option<&mut String> {
+            (path.kind == PathMatchType::RegularExpression).then_some(&mut path.value)
+        }
+        let routed = self.routes.iter_mut().flat_map(|route| &mut route.matches).flat_map(|request| {
+            let fields = request.headers.iter_mut().chain(&mut request.query_params);
+            let fields = fields.filter(|field| field.kind == FieldMatchType::RegularExpression);
+            fields.map(|field| &mut field.value).chain(path_pattern(&mut request.path))
+        });
+        let public = self.authentication.iter_mut().flat_map(|settings| &mut settings.public);
+        routed.chain(public.filter_map(|request| path_pattern(&mut request.path)))
     }
 
     /// Whether clients are known in ways that came with logins.
@@ -208,6 +240,24 @@ mod tests {
         let older = config.for_version(2);
         let names: Vec<&str> = older.listeners().map(|listener| listener.name).collect();
         assert_eq!((names, older.version()), (vec!["plain", "bytes"], 1));
+    }
+
+    #[test]
+    fn older_sidecars_get_only_patterns_they_compile() {
+        let config = |pattern: &str| -> SidecarConfig {
+            let path = json!({"type": "RegularExpression", "value": pattern});
+            let header = json!({"type": "RegularExpression", "name": "a", "value": pattern});
+            let listener = json!({
+                "name": "a", "port": 1, "sites": [],
+                "routes": [{"name": "a", "matches": [{"path": path, "headers": [header]}]}],
+                "authentication": {"apiKeys": {"file": "/keys"}, "public": [{"path": path}]},
+            });
+            serde_json::from_value(json!({"http": [listener]})).unwrap()
+        };
+        let (old, new) = (config("/users/[0-9]+"), config("/users/{id}"));
+        assert_eq!((old.version(), old.for_version(4)), (4, old));
+        assert_eq!((new.version(), new.for_version(4)), (5, config(NEVER_MATCHES)));
+        assert_eq!(config(NEVER_MATCHES).version(), 4);
     }
 
     #[test]

@@ -28,6 +28,11 @@ impl Expression {
         })
     }
 
+    /// Returns `true` if sidecars before configuration version 5 can compile the pattern.
+    pub(crate) fn is_legacy_compatible(pattern: &str) -> bool {
+        legacy(pattern).is_some()
+    }
+
     pub fn is_match(&self, value: &[u8]) -> bool {
         if value.is_ascii() {
             return self.0.is_match(value);
