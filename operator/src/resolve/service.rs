@@ -29,7 +29,9 @@ impl Resolver<'_> {
         let health = &listener.health;
         let checks_role = health.enabled
             && (health.postgres.as_ref().is_some_and(|check| check.role.is_some())
-                || health.redis.as_ref().is_some_and(|check| check.role.is_some()));
+                || health.redis.as_ref().is_some_and(|check| check.role.is_some())
+                // As with Patroni, whose status at another port tells the primary from replicas.
+                || health.http.is_some() && health.schedule.port.is_some());
         let routed = listener.routes.iter_mut().map(|route| &mut route.backends);
         for backends in iter::once(&mut listener.backends).chain(routed) {
             self.apply_services(&spec.name, &spec.names, sets_balance, backends);
@@ -220,7 +222,11 @@ mod tests {
 
     #[test]
     fn role_check_has_no_cluster_ip_fallback() {
-        for check in ["postgres: {user: a, role: Primary}", "redis: {role: Master}"] {
+        for check in [
+            "postgres: {user: a, role: Primary}",
+            "redis: {role: Master}",
+            "port: 8008, http: {path: /primary}",
+        ] {
             let spec = format!("tcp: [{{{CAPTURE}, health: {{{check}}}}}]");
             assert_eq!(backend(&index(&json!({})), &spec).cluster_address, None, "{check}");
         }
