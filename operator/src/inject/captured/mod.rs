@@ -138,7 +138,8 @@ impl Captured {
             }
         }
         for mut name in names {
-            let blocked_ports = name.remove_optional_ports(|port| obstacles.is_taken(port));
+            let blocked_ports =
+                name.remove_optional_ports(|port| obstacles.is_taken(port) || obstacles.is_privileged(port));
             let mut left_out = obstacles.of_all_ways(&name);
             if left_out.is_none() {
                 if let Some(redirected) = free_ports.as_mut().and_then(|free| free.redirected(&name)) {
@@ -160,11 +161,18 @@ impl Captured {
                 continue;
             }
             captured.warnings.extend(blocked_ports.iter().map(|port| {
-                format!(
-                    "{}:{port} reaches this pod itself, which uses that port: call the Service's port",
-                    name.short
-                )
+                let effect = match obstacles.is_taken(*port) {
+                    true => "reaches this pod itself, which uses that port",
+                    false => "is refused, because the pod may not open that port",
+                };
+                format!("{}:{port} {effect}: call the Service's port", name.short)
             }));
+            if name.has_sctp {
+                captured.warnings.push(format!(
+                    "{} is captured for TLS, so its SCTP port is unreachable by name",
+                    name.short
+                ));
+            }
             if name.has_ipv6 {
                 captured.warnings.push(format!(
                     "{} has IPv6 too: clients that only ask for that call it directly",

@@ -164,6 +164,11 @@ pub(super) fn names<'a>(
             }
         }
     }
+    for name in &mut names {
+        if name.ports.iter().filter(|port| !name.extra_ports.contains(port)).count() > MOST_PORTS {
+            name.obstacle = Some((Reason::TooManyPorts, format!("it has more than {MOST_PORTS} ports")));
+        }
+    }
     for name in names.iter_mut().filter(|name| name.ports.is_empty() && name.obstacle.is_none()) {
         // Its names would lead to an address where nothing listens.
         let why = "the Service lists no ports, and the policy gives none by its number";
@@ -272,12 +277,8 @@ impl Name<'_> {
     }
 
     fn add(&mut self, port: u16, transport: Transport) {
-        if self.ports.contains(&(port, transport)) {
-            return;
-        }
-        self.ports.push((port, transport));
-        if self.ports.len() > MOST_PORTS {
-            self.obstacle = Some((Reason::TooManyPorts, format!("it has more than {MOST_PORTS} ports")));
+        if !self.ports.contains(&(port, transport)) {
+            self.ports.push((port, transport));
         }
     }
 

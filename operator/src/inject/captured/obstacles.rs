@@ -81,6 +81,11 @@ impl<'a> Obstacles<'a> {
         self.taken.iter().any(|(taken, _, _)| *taken == port)
     }
 
+    /// Returns `true` if the pod forbids the sidecar to open this port.
+    pub(super) fn is_privileged(&self, port: u16) -> bool {
+        self.lowest_port.is_some_and(|lowest| u32::from(port) < lowest)
+    }
+
     /// Why a name is left out whatever would lead to the sidecar, if it is.
     pub(super) fn of_all_ways(&self, name: &Name<'_>) -> Option<LeftOut> {
         let left_out = |reason, why: String| LeftOut { name: name.short.clone(), reason, why };
@@ -106,7 +111,7 @@ impl<'a> Obstacles<'a> {
             let why = format!("the pod's hosts file has {alias} already, by hostname or hostAliases");
             return Some(left_out(Reason::HostsFile, why));
         }
-        if name.has_sctp {
+        if name.has_sctp && !name.uses_tls {
             let why = "it has an SCTP port, which the sidecar cannot forward";
             return Some(left_out(Reason::UnsupportedProtocol, why.to_owned()));
         }
@@ -124,7 +129,7 @@ impl<'a> Obstacles<'a> {
             });
         }
         let lowest = self.lowest_port.unwrap_or_default();
-        let (port, _) = name.ports.iter().find(|(port, _)| u32::from(*port) < lowest)?;
+        let (port, _) = name.ports.iter().find(|(port, _)| self.is_privileged(*port))?;
         let why = format!("the pod sets {UNPRIVILEGED_PORTS} to {lowest}");
         Some(LeftOut { name: format!("{}:{port}", name.short), ..left_out(Reason::PrivilegedPort, why) })
     }

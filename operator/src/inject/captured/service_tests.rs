@@ -97,4 +97,15 @@ fn sctp_port_leaves_name_out() {
     testing::service_with_spec(&index, "analytics", "db", &json!({"ports": ports}));
     let (ports, warnings) = capture(&index, false, 1234);
     assert!(ports.is_empty() && warnings[0].contains("SCTP"), "{warnings:?}");
+    assert_eq!(capture(&index, true, 1234).0, "127.80.0.1:80=db", "a direct call would lose TLS");
+}
+
+#[test]
+fn target_ports_do_not_count_against_port_limit() {
+    let index = Index::default();
+    let ports: Vec<_> = (80..120)
+        .map(|port| json!({"name": format!("p{port}"), "port": port, "targetPort": port + 8000}))
+        .collect();
+    testing::service_with_spec(&index, "analytics", "db", &json!({"clusterIP": "None", "ports": ports}));
+    assert_eq!(capture(&index, true, 1234).0.split(',').count(), 80);
 }
