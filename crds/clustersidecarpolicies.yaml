@@ -83,6 +83,15 @@ spec:
                     maxLength: 32
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
+                  region:
+                    description: |-
+                      Region of the application, such as `eu-central-1`. It selects the STS endpoint. In a pod, containers that set no region
+                      get it as `AWS_REGION` and `AWS_DEFAULT_REGION`.
+                    maxLength: 64
+                    minLength: 1
+                    nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                   roleArn:
                     description: |-
                       Role that the application gets, such as `arn:aws:iam::123456789012:role/orders`. AWS requires it; MinIO only with a
@@ -100,8 +109,8 @@ spec:
                     type: string
                   sts:
                     description: |-
-                      URL of the service that exchanges the pod's token for keys (STS), such as `https://sts.eu-central-1.amazonaws.com` or
-                      that of a MinIO. By default `https://sts.amazonaws.com`.
+                      URL of the service that exchanges the pod's token for keys (STS), such as a VPC endpoint or a MinIO. By default the
+                      endpoint of `region` in the role's partition.
                     maxLength: 2048
                     nullable: true
                     pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
@@ -3569,6 +3578,54 @@ spec:
                     - Ignore
                     - Restart
                     type: string
+                  proxy:
+                    description: |-
+                      Forward proxy for the sidecar's requests to STS, cache stores and token issuers. Backends and the API server are never
+                      proxied.
+                    nullable: true
+                    properties:
+                      noProxy:
+                        description: |-
+                          Hosts that are connected to directly: domains and IP addresses, each with an optional port, and CIDR ranges. Loopback
+                          and the cluster's Services need not be listed.
+                        items:
+                          maxLength: 260
+                          minLength: 1
+                          pattern: ^[-A-Za-z0-9*._:/\[\]]+$
+                          type: string
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: set
+                      url:
+                        description: URL of a proxy that needs no credentials, such as `http://proxy.example.com:3128`.
+                        maxLength: 2048
+                        nullable: true
+                        pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
+                        type: string
+                      urlSecret:
+                        description: Secret with the URL of a proxy that needs credentials, such as `http://USER:PASSWORD@proxy.example.com:3128`.
+                        nullable: true
+                        properties:
+                          key:
+                            default: url
+                            description: Its key with the URL.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
+                            type: string
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            type: string
+                        required:
+                        - name
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: exactly one of url and urlSecret is required
+                      rule: has(self.url) != has(self.urlSecret)
                   resources:
                     default:
                       limits: {}
@@ -4140,7 +4197,9 @@ spec:
                       - SourceHash
                       type: string
                     connectTries:
-                      description: 'Backends that are tried for a connection before the client is disconnected. Default: 3.'
+                      description: |-
+                        Backends that are tried for a connection before the client is disconnected. Those that refuse the connection or
+                        have no route do not count. Default: 3.
                       maximum: 100.0
                       minimum: 1.0
                       type: integer
@@ -5646,8 +5705,8 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  Accepted, ResolvedRefs, Programmed and Ready; Healthy and Replaced if they are False, and Conflicted if it is
-                  True. Each has a message with the remedy.
+                  Accepted, ResolvedRefs, Programmed and Ready; Healthy, Enforced and Replaced unless they are True, and Conflicted
+                  if it is True. Each has a message with the remedy.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
