@@ -146,7 +146,7 @@ impl Notifier {
             match (outcome, pause) {
                 (Ok(()), _) => {
                     for Change { file, .. } in files {
-                        tracing::info!(file = %file.path(), "the application was notified");
+                        tracing::info!(file = file.path().as_str(), "the application was notified");
                     }
                     return;
                 }
@@ -173,9 +173,9 @@ fn fail(files: &[Change], error: &ReloadError) {
     for Change { file, first } in files {
         let path = file.path();
         if *first && error.is_absence() {
-            tracing::info!(file = %path, %error, "no application runs yet that could be notified");
+            tracing::info!(file = path.as_str(), %error, "no application runs yet that could be notified");
         } else {
-            tracing::error!(file = %path, %error, "the application could not be notified");
+            tracing::error!(file = path.as_str(), %error, "the application could not be notified");
             file.state.send_modify(|state| state.reload_failures += 1);
         }
     }

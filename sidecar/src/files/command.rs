@@ -66,6 +66,11 @@ pub(super) fn run(command: &[String], content: &Path, stop: &CancellationToken) 
     }
 }
 
+/// Returns whether the path of the new content is part of a longer argument, which may be a script.
+pub(super) fn embeds_path(command: &[String]) -> bool {
+    command.iter().skip(1).any(|argument| argument != PATH && argument.contains(PATH))
+}
+
 fn with_path(argument: &str, content: &Path) -> OsString {
     let mut parts = argument.split(PATH);
     let mut whole = OsString::from(parts.next().unwrap_or_default());

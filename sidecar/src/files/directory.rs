@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use super::{
     application::Application,
+    command,
     source::NO_STORE,
     state::{ManagedFile, State},
 };
@@ -34,6 +35,9 @@ const MOST_LISTED: usize = 4 * MOST;
 
 /// Keys that a report names for each reason why they have no file.
 const MAX_EXAMPLES: usize = 10;
+
+const NOT_PLAIN: &str = "the check command needs {} as a separate argument for names with characters other \
+                         than letters, digits, dots, dashes and underscores; keys are left out";
 
 pub(super) struct Directory {
     pub(super) entry: Arc<ManagedFile>,
@@ -177,16 +181,20 @@ impl Directory {
         let is_there = |file: &Arc<ManagedFile>| {
             file.item.settings.key.as_ref().is_some_and(|key| keys.binary_search(key).is_ok())
         };
+        let needs_plain_names = command::embeds_path(&self.entry.item.command);
+        let is_safe = |path: &FilePath| !needs_plain_names || is_plain(path);
         let (mut files, mut paths) = (std::mem::take(&mut self.files), Paths::default());
-        files.retain(|file| is_there(file) && paths.take(file.path()));
+        files.retain(|file| is_there(file) && is_safe(file.path()) && paths.take(file.path()));
         files.truncate(MOST);
         let known: HashSet<FilePath> = files.iter().map(|file| file.path().clone()).collect();
         let (mut unfit, mut blocked, mut surplus) = (Vec::new(), Vec::new(), Vec::new());
+        let mut not_plain = Vec::new();
         for key in keys {
             let path = key.strip_prefix(prefix).and_then(|name| settings.path.file(name));
             let path = path.filter(|path| !path.as_str().split('/').any(|name| name.starts_with(UNFINISHED)));
             match path {
                 None => unfit.push(key),
+                Some(path) if !is_safe(&path) => not_plain.push(key),
                 Some(path) if known.contains(&path) => {}
                 Some(_) if files.len() >= MOST => surplus.push(key),
                 Some(path) if paths.take(&path) => files.push(Arc::new(self.file(key, path))),
@@ -195,6 +203,7 @@ impl Directory {
         }
         let reasons = [
             ("keys are left out whose names no file can have".to_owned(), unfit),
+            (NOT_PLAIN.to_owned(), not_plain),
             ("keys are left out because one name would be a file and a directory".to_owned(), blocked),
             (format!("it has {MOST} files, which is the most; keys are left out"), surplus),
         ];
@@ -231,6 +240,11 @@ impl Directory {
             state: watch::Sender::new(State::default()),
         }
     }
+}
+
+/// Returns whether a shell reads the path as one literal word.
+fn is_plain(path: &FilePath) -> bool {
+    path.as_str().bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._/".contains(&byte))
 }
 
 /// Waits until one of them has other keys than before.

@@ -226,7 +226,12 @@ impl Follower {
     fn report_change(&self, pause: Duration) {
         let (file, seconds) = (self.entry.path(), pause.as_secs());
         let removed = !self.entry.state.borrow().present;
-        tracing::warn!(%file, removed, seconds, "a file was changed by others, and is written again");
+        tracing::warn!(
+            file = file.as_str(),
+            removed,
+            seconds,
+            "a file was changed by others, and is written again"
+        );
         let problem = match seconds {
             0 => "others have changed it".to_owned(),
             _ => format!("others change it again and again, so it is only written again in {seconds} s"),
@@ -237,7 +242,7 @@ impl Follower {
     fn miss(&mut self, reason: String) {
         let (path, present) = (self.entry.path(), self.entry.state.borrow().present);
         let kept = if present { "the last good one is kept" } else { "there is none yet" };
-        tracing::warn!(file = %path, reason, "a file has no content, {kept}");
+        tracing::warn!(file = path.as_str(), reason, "a file has no content, {kept}");
         self.refused = None;
         self.entry.state.send_modify(|state| state.problem = Some(reason));
     }
@@ -259,7 +264,7 @@ impl Follower {
         match installed.unwrap_or(Err(Refusal::Unreadable)) {
             Ok(stamp) => {
                 self.stamp = Some(stamp);
-                tracing::info!(file = %self.entry.path(), bytes = content.len(), "file replaced");
+                tracing::info!(file = self.entry.path().as_str(), bytes = content.len(), "file replaced");
                 self.good = Some(content).filter(|content| content.len() <= MOST_KEPT);
                 self.accept(digest, true);
                 None
@@ -290,7 +295,7 @@ impl Follower {
         let new = self.refused.replace(digest) != Some(digest);
         if new {
             let kept = self.entry.state.borrow().present;
-            tracing::error!(file = %self.entry.path(), kept, "{refusal}");
+            tracing::error!(file = self.entry.path().as_str(), kept, "{refusal}");
         }
         self.entry.state.send_modify(|state| {
             state.problem = Some(refusal.to_string());

@@ -156,11 +156,15 @@ impl Supervisor {
             let kept = directory.map(|directory| directory.entry.path());
             match TargetDirectory::new(target).remove(path, kept) {
                 Ok(()) => {
-                    tracing::info!(directory = target, file = %path, "file removed, as its item or key was");
+                    tracing::info!(
+                        directory = target,
+                        file = path.as_str(),
+                        "file removed, as its item or key was"
+                    );
                     directory.into_iter().for_each(Directory::file_removed);
                 }
                 Err(error) => {
-                    tracing::warn!(directory = target, file = %path, %error, "a file that is not wanted stays")
+                    tracing::warn!(directory = target, file = path.as_str(), %error, "a file that is not wanted stays")
                 }
             }
         }

@@ -225,3 +225,18 @@ fn removes_file_deleted_while_stopped() {
     retry("the removal", || (!file("10.0.0.1:80").exists()).then_some(()));
     assert!(file("kept").exists());
 }
+
+#[test]
+fn key_name_cannot_forge_log_line() {
+    let place = tempfile::tempdir().unwrap();
+    let port = free_port();
+    let items = json!([{"key": "/up/", "path": "up.d/"}]);
+    let files = json!({"directory": place.path(), "startTimeout": "0s", "items": items});
+    let sidecar = Sidecar::start(&[]);
+    sidecar.write(&json!({"kv": {"port": port}, "files": files}).to_string());
+    sidecar.wait_ready();
+    let address = format!("127.0.0.1:{port}");
+    assert_eq!(run(&["conf", "put", "-i", "/dev/null", "/up/a\nforged", "--address", &address]).0, Some(0));
+    let log = retry("the log line", || Some(sidecar.log()).filter(|log| log.contains("forged")));
+    assert!(log.contains(r#"file="up.d/a\nforged""#), "{log}");
+}

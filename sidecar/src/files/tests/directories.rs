@@ -199,3 +199,24 @@ async fn reports_keys_without_valid_name() {
         until("no problem", || test.problems().is_empty()).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn key_name_never_reaches_script() {
+    let mut test = Test::new();
+    let script = format!("cd {}; test -s {{}}", test.path("").display());
+    let items = |command| json!([{"key": "/s/", "path": "s.d/", "command": command}]);
+    let name = "a;touch marker";
+    test.store.set(&format!("/s/{name}"), "1");
+    test.apply(items(json!(["test", "-s", "{}"])));
+    test.holds(&format!("s.d/{name}"), "1").await;
+
+    // One key has a file already, and the other is new.
+    test.apply(items(json!(["sh", "-c", script])));
+    test.says("keys are left out, such as /s/a;touch marker").await;
+    for key in ["/s/a;touch marker", "/s/b$(touch marker)", "/s/plain/-a_1.conf"] {
+        test.store.set(key, "2");
+    }
+    test.says("such as /s/a;touch marker, /s/b$(touch marker)").await;
+    test.holds("s.d/plain/-a_1.conf", "2").await;
+    assert!(!test.path("marker").exists());
+}
