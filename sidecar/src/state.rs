@@ -98,13 +98,11 @@ impl StateDir {
         }
     }
 
-    pub fn load_files(&self) -> Vec<(String, FilePath)> {
-        let files: Vec<(String, String)> =
-            self.load(FILES).and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        files
-            .into_iter()
-            .filter_map(|(directory, path)| Some((directory, FilePath::from_names(path)?)))
-            .collect()
+    /// Returns `None` if there is no readable record.
+    pub fn load_files(&self) -> Option<Vec<(String, FilePath)>> {
+        let files: Vec<(String, String)> = serde_json::from_slice(&self.load(FILES)?).ok()?;
+        let parse = |(directory, path)| Some((directory, FilePath::from_names(path)?));
+        Some(files.into_iter().filter_map(parse).collect())
     }
 
     /// What the clock of the key-value store does not reach before it is saved again, in milliseconds since 1970.
@@ -188,10 +186,10 @@ mod tests {
         assert_eq!(state.load_set("b"), Some(vec![]));
         assert!(state.load_config().is_some());
 
-        assert_eq!(state.load_files(), []);
+        assert_eq!(state.load_files(), None);
         let files = vec![("/config".to_owned(), "a/b".parse().unwrap())];
         state.save_files(&files);
-        assert_eq!(state.load_files(), files);
+        assert_eq!(state.load_files(), Some(files));
 
         assert_eq!(state.load_clock(), None);
         state.save_clock(1_800_000_000_000);

@@ -77,11 +77,12 @@ impl Paths {
 }
 
 impl Directory {
-    /// `present`: the files that are there, in all directories.
+    /// `present`: the files that are there, in all directories. Unless `has_record`, that list may be incomplete.
     pub(super) fn new(
         entry: Arc<ManagedFile>,
         application: Option<Arc<Application>>,
         present: &[(String, FilePath)],
+        has_record: bool,
     ) -> Self {
         let keys = stream::pending().boxed();
         let mut directory = Self {
@@ -96,7 +97,7 @@ impl Directory {
         };
         let present = present.iter().filter(|(target, path)| directory.holds(target, path));
         directory.files = present.filter_map(|(_, path)| directory.present(path)).collect();
-        let known = directory.find_orphans();
+        let known = directory.find_orphans(has_record);
         let ManagedFile { values, item, state, .. } = &*directory.entry;
         match (values, &item.settings.key) {
             (Some(values), Some(prefix)) => {
@@ -108,11 +109,12 @@ impl Directory {
     }
 
     /// Collects the files of an earlier run, and returns their keys.
-    fn find_orphans(&mut self) -> Arc<[KnownKey]> {
+    fn find_orphans(&mut self, has_record: bool) -> Arc<[KnownKey]> {
         let target = &self.entry.target;
         let recorded = self.files.iter().map(|file| (file.path().clone(), target.modified(file.path())));
+        let scanned = if has_record { Vec::new() } else { target.scan(self.entry.path(), MOST_LISTED) };
         // Without a record a file may be another program's, so its age says nothing about the key.
-        let scanned = target.scan(self.entry.path(), MOST_LISTED).into_iter().map(|path| (path, None));
+        let scanned = scanned.into_iter().map(|path| (path, None));
         let mut known = Vec::new();
         for (path, existed_at) in recorded.chain(scanned) {
             if let Some(key) = self.key(&path)

@@ -23,6 +23,8 @@ pub(super) struct Supervisor {
     kept: Option<Vec<(String, FilePath)>>,
     /// Those of an earlier run that no item and no key has named since. A store may have begun empty, so that this does not mean that they are gone.
     unseen: HashSet<(String, FilePath)>,
+    /// Whether the state directory lists all files that this sidecar wrote.
+    has_record: bool,
     directories: Vec<Directory>,
     /// Shows the files of all directories.
     listing: watch::Sender<Arc<[Arc<ManagedFile>]>>,
@@ -48,6 +50,7 @@ impl Supervisor {
             tasks,
             kept: None,
             unseen: HashSet::new(),
+            has_record: false,
             directories: Vec::new(),
             listing,
             running: Vec::new(),
@@ -79,7 +82,9 @@ impl Supervisor {
         let _applications = self.shared.applications.living();
         let is_first = self.kept.is_none();
         if is_first {
-            let former = self.state.load_files();
+            let record = self.state.load_files();
+            self.has_record = record.is_some();
+            let former = record.unwrap_or_default();
             self.unseen.extend(former.iter().cloned());
             self.kept = Some(former);
         }
@@ -117,7 +122,7 @@ impl Supervisor {
             if !self.directories.iter().any(|known| Arc::ptr_eq(&known.entry, &entry)) {
                 let application = self.shared.applications.of(&entry);
                 let present = self.kept.as_deref().unwrap_or_default();
-                self.directories.push(Directory::new(entry, application, present));
+                self.directories.push(Directory::new(entry, application, present, self.has_record));
             }
         }
         let mut paths: HashSet<FilePath> = files.iter().map(|file| file.path().clone()).collect();
@@ -168,8 +173,10 @@ impl Supervisor {
                 }
             }
         }
-        if before != wanted {
+        // An empty record is saved too, since it shows that all files in a directory are someone else's.
+        if before != wanted || !self.has_record && !self.directories.is_empty() {
             self.state.save_files(&wanted);
+            self.has_record = self.state.is_kept();
         }
         self.kept = Some(wanted);
     }

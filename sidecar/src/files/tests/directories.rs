@@ -164,10 +164,29 @@ async fn removes_files_deleted_during_restart() {
     test.apply(items);
     test.says("the store may have lost it").await;
     let exists = |name| test.path("s.d").join(name).exists();
-    assert_eq!(["10.0.0.1:80", "unrecorded"].map(exists), [false; 2]);
-    assert_eq!(["lost", "late", "foreign"].map(exists), [true; 3]);
+    assert!(!exists("10.0.0.1:80"));
+    assert_eq!(["lost", "late", "foreign", "unrecorded"].map(exists), [true; 4]);
     test.store.delete("/s/late");
     until("the removal", || !exists("late")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn scans_only_without_record() {
+    let mut test = Test::new();
+    let items = json!([{"key": "/s/", "path": "s.d/"}]);
+    test.apply(items.clone());
+    test.files.present().await;
+    fs::write(test.path("s.d/default"), "mine").unwrap();
+    test.store.delete("/s/default");
+    for has_record in [true, false] {
+        test = test.restart(true).await;
+        if !has_record {
+            fs::remove_file(test.path("../state/files.json")).unwrap();
+        }
+        test.apply(items.clone());
+        until("the listing", || test.problems().is_empty()).await;
+        assert_eq!(test.path("s.d/default").exists(), has_record);
+    }
 }
 
 #[tokio::test(start_paused = true)]
