@@ -265,3 +265,26 @@ fn restored_node_tells_deleted_from_lost() {
         assert!(!was_deleted("other", Some(NOW.wall - 1)), "the store began empty after that");
     }
 }
+
+#[test]
+fn lost_key_stays_lost_after_more_restarts() {
+    let restart = |node: &Node, saved_at, started_at| {
+        let mut writer = node.begin_snapshot(at(saved_at));
+        let mut snapshot = Vec::new();
+        while !node.write_snapshot(&mut writer, &mut snapshot).unwrap() {}
+        Node::restore(settings("shop/orders", started_at), at(started_at), &*snapshot).unwrap()
+    };
+    // The crash lost the writes between seconds 10 and 40.
+    let mut node = restart(&Saved::new(true).restart(40), 50, 60);
+    let was_deleted = |node: &Node, seconds| node.was_deleted(at(999), b"other", Some(at(seconds).wall));
+    assert_eq!([5, 11, 45, 55].map(|seconds| was_deleted(&node, seconds)), [true, false, true, false]);
+    // A copy for new settings has no downtime.
+    for seconds in 61..200 {
+        node = restart(&node, seconds, seconds);
+    }
+    assert_eq!([5, 11, 55, 150].map(|seconds| was_deleted(&node, seconds)), [true, false, false, true]);
+    for seconds in (200..400).step_by(2) {
+        node = restart(&node, seconds, seconds + 1);
+    }
+    assert_eq!([5, 11, 397].map(|seconds| was_deleted(&node, seconds)), [false, false, true]);
+}

@@ -8,18 +8,34 @@ use std::{collections::BTreeSet, ops::Range};
 use super::{Node, Readiness};
 use crate::{clock::Now, store::Id};
 
+/// Runs of a node that a snapshot lists. A key that was last seen in an older run may count as lost.
+pub(crate) const MAX_RUNS: usize = 32;
+
 /// The history of this node's data. Times are milliseconds since 1970.
 #[derive(Debug)]
 pub(crate) struct Continuity {
-    /// From the last start without data to the snapshot that this node was restored from.
-    pub(crate) covered: Range<u64>,
+    /// Earlier runs, oldest first, each from its start to the snapshot that the next one was restored from.
+    /// Writes between two of them may have been lost.
+    pub(crate) covered: Vec<Range<u64>>,
+    /// The start of this run.
+    started: u64,
     /// Hashes of the private keys that were found deleted or expired at the start. They have no tombstones.
     pub(super) removed: BTreeSet<u64>,
 }
 
 impl Continuity {
     pub(super) fn new(now: Now) -> Self {
-        Self { covered: now.wall..now.wall, removed: BTreeSet::new() }
+        Self { covered: Vec::new(), started: now.wall, removed: BTreeSet::new() }
+    }
+
+    /// Returns the time spans whose writes are all in a snapshot that begins now.
+    pub(crate) fn covered_at(&self, now: Now) -> Vec<Range<u64>> {
+        let mut covered = self.covered.clone();
+        match covered.last_mut() {
+            Some(last) if last.end == self.started => last.end = now.wall,
+            _ => covered.push(self.started..now.wall),
+        }
+        covered.split_off(covered.len().saturating_sub(MAX_RUNS))
     }
 }
 
@@ -36,7 +52,7 @@ impl Node {
         // The tombstone may have been collected. Data that was kept all the time since would have the key.
         let group_start = now.wall.saturating_sub(self.age(now).saturating_mul(1000));
         existed_at.is_some_and(|time| {
-            self.continuity.covered.contains(&time)
+            self.continuity.covered.iter().any(|run| run.contains(&time))
                 || self.readiness() == Readiness::Synced && group_start <= time
         })
     }

@@ -36,7 +36,7 @@ use self::{
     alone::Company, connections::Connection, continuity::Continuity, copies::Copies, expiry::Expiry,
     members::Members, push::Fresh, round::Round, watermark::Samples,
 };
-pub(crate) use self::{deletions::Deletion, expiry::Lease, merge::Merged};
+pub(crate) use self::{continuity::MAX_RUNS, deletions::Deletion, expiry::Lease, merge::Merged};
 pub use self::{
     error::WriteError,
     local::{Change, Changes, Condition, Key, Page, TooOld, Value, Written},

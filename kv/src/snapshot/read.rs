@@ -9,7 +9,7 @@ use std::{
 use super::{FORMAT, MAGIC, Places, checksum, kind};
 use crate::{
     clock::{Now, Timestamp},
-    node::{Lease, Merged, Node, Pace, Settings},
+    node::{Lease, MAX_RUNS, Merged, Node, Pace, Settings},
     wire::{
         BATCH, Item, LowWatermark, MAX_FRAME, Ttl,
         bytes::{Malformed, Reader},
@@ -59,9 +59,7 @@ impl Node {
                 node.clock.resume_after(header.clock);
                 node.watermark = header.watermark;
                 has_private = header.has_private;
-                if let Some(covered) = header.covered {
-                    node.continuity.covered = covered;
-                }
+                node.continuity.covered = header.covered;
             }
             for entry in part.entries(now)? {
                 let item = &entry.item;
@@ -130,8 +128,8 @@ pub(super) struct Header {
     watermark: LowWatermark,
     /// The node had no peers, and its keys are private but for those that are said to be shared. `None`: an earlier release wrote it.
     has_private: Option<bool>,
-    /// The time span whose writes the snapshot has seen. Earlier releases did not write it.
-    covered: Option<Range<u64>>,
+    /// The time spans whose writes the snapshot has seen. Earlier releases did not write them.
+    covered: Vec<Range<u64>>,
 }
 
 pub(super) struct SnapshotEntry<'a> {
@@ -268,7 +266,7 @@ impl SnapshotPart {
         let clock = Timestamp(reader.wide().map_err(|error| self.damaged(error))?);
         let watermark = LowWatermark::read(&mut reader).map_err(|error| self.damaged(error))?;
         let has_private = reader.byte().ok().map(|byte| byte & 1 != 0);
-        let covered = reader.wide().and_then(|start| Ok(start..reader.wide()?)).ok();
+        let covered = read_spans(&mut reader).unwrap_or_default();
         Ok(Some(Header { clock: clock.min(Timestamp::LAST), watermark, has_private, covered }))
     }
 
@@ -299,6 +297,10 @@ impl SnapshotPart {
     }
 }
 
+fn read_spans(reader: &mut Reader<'_>) -> Result<Vec<Range<u64>>, Malformed> {
+    (0..reader.length(MAX_RUNS)?).map(|_| Ok(reader.wide()?..reader.wide()?)).collect()
+}
+
 fn read_exactly(input: &mut impl Read, bytes: &mut [u8]) -> Result<(), SnapshotError> {
     input.read_exact(bytes).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => SnapshotError::Truncated,
@@ -316,7 +318,7 @@ mod tests {
         let (start, rest) = snapshot.split_at(MAGIC.len() + 2);
         let length = u32::from_le_bytes(rest[..4].try_into().unwrap()) as usize;
         let (header, blocks) = rest[12..].split_at(length);
-        let header = &header[..length - 17];
+        let header = &header[..length - 18];
         let length = (header.len() as u32).to_le_bytes();
         [start, &length, &checksum(1, header).to_le_bytes(), header, blocks].concat()
     }

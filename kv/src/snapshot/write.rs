@@ -1,5 +1,7 @@
 //! A node writes a snapshot between requests.
 
+use std::ops::Range;
+
 use super::{FORMAT, MAGIC, Places, checksum, kind};
 use crate::{
     clock::{Now, Timestamp},
@@ -13,8 +15,8 @@ use crate::{
 pub struct Snapshot {
     /// Remaining times to live count from this moment.
     pub(super) began: Now,
-    /// When the node or its predecessors last started without data, in milliseconds since 1970.
-    data_since: u64,
+    /// The time spans whose writes it has seen, in milliseconds since 1970.
+    covered: Vec<Range<u64>>,
     clock: Timestamp,
     watermark: LowWatermark,
     /// Of a node without peers: which keys are private is in it too.
@@ -42,7 +44,7 @@ impl Node {
     pub fn begin_snapshot(&self, now: Now) -> Snapshot {
         Snapshot {
             began: now,
-            data_since: self.continuity.covered.start,
+            covered: self.continuity.covered_at(now),
             clock: self.clock.shown(now),
             watermark: self.watermark,
             is_alone: self.is_alone(),
@@ -121,8 +123,11 @@ impl Snapshot {
         payload.wide(self.clock.0);
         self.watermark.write(&mut payload);
         payload.push(self.is_alone.into());
-        payload.wide(self.data_since);
-        payload.wide(self.began.wall);
+        payload.number(self.covered.len() as u64);
+        for run in &self.covered {
+            payload.wide(run.start);
+            payload.wide(run.end);
+        }
         self.add_block(&payload, output);
     }
 
