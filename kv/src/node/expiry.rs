@@ -86,6 +86,15 @@ impl Expiry {
         self.leases.get(&id).copied()
     }
 
+    /// Takes the origin of another copy of the same write if it is older, so that both copies agree.
+    pub(super) fn adopt_older_origin(&mut self, id: Id, other: Ttl) {
+        if let (Id::Value(id), Some(origin)) = (id, other.origin)
+            && let Some(lease) = self.leases.get_mut(&id)
+        {
+            lease.origin = lease.origin.min(origin);
+        }
+    }
+
     /// Returns whether an entry is a value that would live longer than a lease.
     pub(super) fn outlives(&self, id: Id, lease: Lease) -> bool {
         matches!(id, Id::Value(_)) && self.lease(id).is_none_or(|current| current.deadline > lease.deadline)
@@ -353,6 +362,42 @@ mod tests {
         world.run(SECOND);
         let (revision, version) = observe(&world, 1);
         assert!(revision > before[1].0 && version > before[1].1);
+    }
+
+    #[test]
+    fn renewal_aligns_versions_silently() {
+        let mut world = group(2);
+        let observe = |world: &World, host: usize| {
+            let node = world.hosts[host].node.as_ref().unwrap();
+            (node.revision(), node.get(b"a").unwrap().version)
+        };
+        // Each node creates the key before it hears of the other's write.
+        (0..2).for_each(|host| put(&mut world, host, b"a", TTL));
+        world.run(SECOND);
+        let revisions = [0, 1].map(|host| observe(&world, host).0);
+        for writer in [0, 1] {
+            put(&mut world, writer, b"a", TTL);
+            world.run(SECOND);
+            assert_eq!(observe(&world, 0).1, observe(&world, 1).1);
+        }
+        assert_eq!([0, 1].map(|host| observe(&world, host).0), revisions);
+    }
+
+    #[test]
+    fn restores_origin_dropped_by_old_peer() {
+        let mut world = group(1);
+        world.with(0, |node, now| {
+            let stamp = Timestamp::at(now.wall);
+            let origin = Timestamp::at(now.wall - 1000);
+            let item = |origin| {
+                let ttl = Some(Ttl { origin, ..Ttl::new(30 * SECOND) });
+                Item { key: b"a", stamp, boot: 1, value: Some(b"1"), ttl }
+            };
+            for origin in [None, Some((origin, 1)), Some((stamp, 1))] {
+                node.merge(now, &item(origin));
+            }
+            assert_eq!(node.get(b"a").unwrap().version.stamp, origin);
+        });
     }
 
     #[test]

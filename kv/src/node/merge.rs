@@ -40,13 +40,14 @@ impl Node {
             _ => known,
         };
         if known {
-            // A peer of an earlier release passes values on without their time to live.
+            // A peer of an earlier release passes values on without their time to live or their origin.
             if let Some(id) = current.filter(|id| self.store.entry(*id).version == version)
                 && let Some(ttl) = item.ttl
-                && self.expiry.lease(id).is_none()
-                && self.has_room(item, current, self.settings.max_size)
             {
-                self.limit_lifetime(now, id, ttl);
+                if self.expiry.lease(id).is_none() && self.has_room(item, current, self.settings.max_size) {
+                    self.limit_lifetime(now, id, ttl);
+                }
+                self.expiry.adopt_older_origin(id, ttl);
             }
             return Merged::Known;
         }
@@ -82,7 +83,11 @@ impl Node {
     ) -> Id {
         let ttl = ttl.filter(|_| !version.is_tombstone());
         let renewed = ttl.and_then(|ttl| self.renewed_origin(current, value, ttl));
-        let lease = ttl.map(|ttl| Lease::new(now, Ttl { origin: renewed.or(ttl.origin), ..ttl }, version));
+        // The writer's origin comes first, so that all nodes show the same version for this write.
+        let origin = ttl.and_then(|ttl| ttl.origin).or(renewed);
+        #[cfg(test)]
+        let origin = if Rule::WriterSetsOrigin.is_broken() { renewed.or(origin) } else { origin };
+        let lease = ttl.map(|ttl| Lease::new(now, Ttl { origin, ..ttl }, version));
         if renewed.is_none() {
             self.history.push(key);
         }

@@ -228,6 +228,8 @@ impl Group {
         let (delete, value) = (self.world.random.u32(..5) < 2, self.world.random.u64(..).to_le_bytes());
         let expires = !delete && self.workload != Workload::Permanent && self.world.random.bool();
         let ttl = expires.then(|| Duration::from_secs(self.world.random.u64(1..=MAX_TTL.as_secs())));
+        // Some writers choose the same bytes independently.
+        let value = if expires && value[0] < 128 { [0; 8] } else { value };
         let renewed = node.get(&[key]).filter(|_| expires && self.world.random.bool());
         let value = renewed.map_or(&value[..], |current| current.bytes).to_vec();
         let written = self.world.with(host, |node, now| match delete {

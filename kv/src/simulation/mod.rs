@@ -77,6 +77,12 @@ fn oracle_notices_late_expiry() {
     }
 }
 
+#[test]
+fn oracle_notices_different_etags() {
+    let fails = || (0..400).any(|seed| try_seed(seed, Workload::Expiring).is_err());
+    assert!(Rule::WriterSetsOrigin.without(fails));
+}
+
 fn try_seed(seed: u64, workload: Workload) -> Result<faults::Seen, String> {
     std::panic::catch_unwind(|| faults::run(seed, workload))
         .unwrap_or_else(|_| Err("a host did what none may, see above".into()))

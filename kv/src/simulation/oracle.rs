@@ -20,6 +20,8 @@ pub(super) struct Oracle {
     writes: Vec<Write>,
     /// The highest version of a key that each host had since it started, deletes among them.
     shown: BTreeMap<(usize, u8), Version>,
+    /// The version that clients saw of each write, which must be the same on all hosts.
+    etags: BTreeMap<Version, Version>,
     /// The last write of each host, whichever of its runs made it.
     last: BTreeMap<usize, Version>,
     /// Hosts that are out of reach for long: what only they have of others' writes may be lost.
@@ -69,6 +71,10 @@ impl Oracle {
                 let Some(version) = version(node, key) else { continue };
                 if self.checks_deadlines {
                     self.check_deadline(world.now, host, version);
+                }
+                if let Some(value) = node.get(&[key]) {
+                    let etag = *self.etags.entry(version).or_insert(value.version);
+                    assert_eq!(value.version, etag, "host {host} has another ETag for {version}");
                 }
                 let shown = self.shown.entry((host, key)).or_insert(version);
                 // What a host wrote that had been away may go again, wherever it came since.

@@ -20,6 +20,8 @@ pub(crate) enum Rule {
     TtlCountsDown,
     /// The time between a snapshot and the restart counts against a time to live.
     DowntimeCounts,
+    /// A renewal has its writer's origin on all nodes.
+    WriterSetsOrigin,
 }
 
 thread_local! {
