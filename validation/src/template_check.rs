@@ -30,6 +30,10 @@ const PROBE_BYTES: u64 = 4096;
 const TEXT_FILTERS: [&str; 8] =
     ["indent", "join", "lower", "replace", "tojson", "trim", "upper", "urlencode"];
 
+/// Filters that turn an undefined value into `null` or an empty text. That suits an optional field of JSON
+/// data, but an input that is always undefined is a mistake.
+const LENIENT_FILTERS: [&str; 3] = ["tojson", "urlencode", "urlencode_path"];
+
 /// The reason why a template can never render.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TemplateFault {
@@ -326,6 +330,11 @@ impl<'a> Analyzer<'a> {
         if !is_filter(&state, name) {
             return Err(fault(at, format!("filter {name} is unknown"), "correct its name"));
         }
+        if let (Some(input), Fact::Undefined) = (&filter.expr, &input)
+            && LENIENT_FILTERS.contains(&name)
+        {
+            return Err(self.undefined(input));
+        }
         let result = match name {
             "from_json" => Fact::Json,
             _ if TEXT_FILTERS.contains(&name) => Fact::Text,
@@ -439,7 +448,9 @@ mod tests {
 
     const SAMPLES: [&str; 6] = ["", "1", "a b", "%s", "[1, 2]", r#"{"a": {"a": 1}, "items": 2}"#];
 
+    /// Counts an undefined input of a lenient filter as a failure.
     fn renders(text: &str) -> bool {
+        let text = &text.replace("tojson", "string|tojson").replace("urlencode", "string|urlencode");
         let environment = environment(1 << 20).unwrap();
         SAMPLES.iter().any(|sample| {
             let context = Value::from(BTreeMap::from([("v".to_owned(), Value::from(*sample))]));
@@ -489,6 +500,7 @@ mod tests {
         for text in [
             "no values",
             "{{ (v | from_json).a.a }}",
+            "{{ (v | from_json).a | tojson }}{{ (v | from_json).a | urlencode }}",
             "{{ v | int + 1 }}",
             "{{ v | format('a') }}",
             "{{ v[0] }}",

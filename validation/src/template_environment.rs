@@ -50,15 +50,14 @@ pub fn environment(max_value_bytes: u64) -> Result<Environment<'static>, Error> 
             });
         }
     }
-    let encode_path = move |state: &State, value: &Value| -> Result<String, Error> {
-        require_defined(state, value)?;
+    let encode_path = move |value: &Value| -> Result<String, Error> {
         check_size(std::slice::from_ref(value), max_value_bytes / 3)?;
         filters::urlencode(value)
     };
     environment.add_filter("urlencode_path", encode_path);
     // Jinja leaves the slash as it is, which ends the authority of a URL in the middle of a password.
-    environment.add_filter("urlencode", move |state: &State, value: &Value| {
-        encode_path(state, value).map(|text| text.replace('/', "%2F"))
+    environment.add_filter("urlencode", move |value: &Value| {
+        encode_path(value).map(|text| text.replace('/', "%2F"))
     });
     environment.add_filter("from_json", from_json);
     Ok(environment)
@@ -91,8 +90,7 @@ fn apply_bounded(
     args: &[Value],
     mut max_bytes: u64,
 ) -> Result<Value, Error> {
-    if let ("tojson", [value, options @ ..]) = (name, args) {
-        require_defined(state, value)?;
+    if let ("tojson", [_, options @ ..]) = (name, args) {
         let indent =
             |option: &Value| option.as_usize().or_else(|| option.get_attr("indent").ok()?.as_usize());
         max_bytes /= options.iter().find_map(indent).unwrap_or(1).max(1) as u64;
@@ -107,11 +105,6 @@ fn apply_bounded(
     let result = inner.apply_filter(name, args)?;
     state.consume_fuel(inner.fuel_levels().map_or(0, |(consumed, _)| consumed))?;
     Ok(result)
-}
-
-/// Fails for an unknown name or field, which some filters would turn into an empty text or `null`.
-fn require_defined(state: &State, value: &Value) -> Result<(), Error> {
-    if value.is_undefined() { filters::string(state, value).map(drop) } else { Ok(()) }
 }
 
 /// Fails if the values have more than `max_bytes` as text. It does not allocate that text.

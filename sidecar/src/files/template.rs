@@ -176,6 +176,9 @@ mod tests {
             ("{{ (db | from_json).host }}", "a<b"),
             ("{% for port in (db | from_json).ports %}{{ port }};{% endfor %}", "1;2;"),
             ("{{ password | tojson }}", "\"hunter2\\n\""),
+            ("{{ (db | from_json).optional | tojson }}", "null"),
+            ("{{ (db | from_json).optional | urlencode }}", ""),
+            ("{{ (db | from_json).optional | urlencode_path }}", ""),
             ("{{ 'a/b c' | urlencode_path }}", "a/b%20c"),
             ("{{ {'a': 'b/c'} | urlencode }}", "a=b%2Fc"),
             ("{{ 'aaa' | replace('a', 'b', count=2) | indent(2, first=true) }}", "  bba"),
@@ -216,8 +219,6 @@ mod tests {
         for (text, expected) in [
             ("a\n{{ pasword }}", "line 2 (undefined value)"),
             ("{{ (db | from_json).user }}", "line 1 (undefined value)"),
-            ("{{ (db | from_json).user | urlencode }}", "line 1 (undefined value)"),
-            ("{{ (db | from_json).user | tojson }}", "line 1 (undefined value)"),
             ("{{ (db | from_json).user | trim }}", "line 1 (undefined value)"),
             ("{% if %}", "line 1 (unexpected end of block)"),
             ("{{ db | from_yaml }}", "filter from_yaml is unknown"),
