@@ -24,6 +24,7 @@ mod sockets;
 mod sources;
 mod stack;
 mod template_check;
+pub mod template_depth;
 pub mod template_environment;
 mod texts;
 mod unknown;

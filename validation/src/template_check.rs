@@ -2,25 +2,31 @@
 //!
 //! The check walks the syntax tree and tracks what is certain about each expression. It reports only errors
 //! that every rendering would run into, so a fault in one branch of a condition passes. It never renders the
-//! template, so the text alone bounds its time and memory.
+//! template, and a work budget bounds its time and memory. What lies beyond the budget passes unchecked.
 
-use std::collections::BTreeMap;
+use std::{cell::Cell, collections::BTreeMap};
 
 use minijinja::{
     Environment, Error, ErrorKind,
     machinery::{
-        Token,
         ast::{self, BinOpKind, CallArg, Expr, Stmt, UnaryOpKind},
-        parse, tokenize,
+        parse,
     },
     tests::{is_filter, is_test},
     value::{Kwargs, Value, ValueKind},
 };
 
-use super::template_environment::{environment, with_large_stack};
+use super::{
+    template_depth::{MAX_DEPTH, find_too_deep},
+    template_environment::{environment, with_large_stack},
+};
 
-/// Limits the operators, brackets and `elif`s that depend on each other. The parser recurses for each.
-const MAX_DEPTH: usize = 1000;
+/// The work budget for one template. A unit pays for a node of the tree, for the copy of a variable, or for
+/// [`BYTES_PER_UNIT`] of a constant.
+const WORK_BUDGET: usize = 20_000;
+const BYTES_PER_UNIT: usize = 16;
+/// The units for trying out one filter, function or operator.
+const PROBE_COST: usize = 10;
 
 /// Limits for trying out one filter or operator. A result that exceeds them counts as unknown.
 const PROBE_FUEL: u64 = 100;
@@ -47,13 +53,16 @@ pub(crate) fn check(text: &str, names: &[&str]) -> Result<(), TemplateFault> {
     let analyze = || {
         let mut environment = environment(PROBE_BYTES).map_err(syntax_fault)?;
         environment.set_fuel(Some(PROBE_FUEL));
-        check_depth(text, &environment)?;
+        if let Some(line) = find_too_deep(text, &environment) {
+            return Err(depth_fault(line));
+        }
         let tree = parse(text, "template", environment.syntax().clone()).map_err(syntax_fault)?;
         let functions = environment
             .globals()
             .map(|(name, _)| (name, if name == "range" { Fact::Range } else { Fact::Unknown }));
         let mut scope: Scope<'_> = functions.chain(names.iter().map(|name| (*name, Fact::Text))).collect();
-        Analyzer { environment: &environment, names }.statement(&tree, &mut scope)
+        let analyzer = Analyzer { environment: &environment, names, budget: Cell::new(WORK_BUDGET) };
+        analyzer.statement(&tree, &mut scope)
     };
     // Without a thread nothing is known about the template. Rendering reports its errors.
     with_large_stack(analyze).unwrap_or(Ok(()))
@@ -72,48 +81,12 @@ fn fault(at: &Expr<'_>, cause: impl Into<String>, remedy: impl Into<String>) -> 
     TemplateFault { line: at.span().start_line as usize, cause: cause.into(), remedy: remedy.into() }
 }
 
-/// Rejects a text whose syntax tree would be too deep, before the parser builds it.
-fn check_depth(text: &str, environment: &Environment<'_>) -> Result<(), TemplateFault> {
-    // The depths of the current list item and of the deepest earlier one, and the same for outer brackets.
-    let (mut depth, mut deepest) = (0, 0);
-    let mut outer = Vec::new();
-    let mut open_elifs = Vec::new();
-    let mut is_tag_name = false;
-    for token in tokenize(text, false, environment.syntax().clone()) {
-        let (token, span) = token.map_err(syntax_fault)?;
-        match token {
-            Token::Ident("if") if is_tag_name => open_elifs.push(0),
-            Token::Ident("elif") if is_tag_name => {
-                open_elifs.last_mut().into_iter().for_each(|count| *count += 1)
-            }
-            Token::Ident("endif") if is_tag_name => drop(open_elifs.pop()),
-            Token::VariableStart | Token::BlockStart => (depth, deepest) = (0, 0),
-            Token::Comma => (depth, deepest) = (0, deepest.max(depth)),
-            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
-                outer.push((depth, deepest));
-                (depth, deepest) = (0, 0);
-            }
-            Token::ParenClose | Token::BracketClose | Token::BraceClose => {
-                let (before, outer_deepest) = outer.pop().unwrap_or_default();
-                (depth, deepest) = (before.max(deepest).max(depth) + 1, outer_deepest);
-            }
-            Token::Ident("not" | "and" | "or" | "if" | "in" | "is") => depth += 1,
-            Token::Ident(_) | Token::Str(_) | Token::String(_) | Token::Int(_) | Token::Float(_) => {}
-            Token::TemplateData(_) | Token::VariableEnd | Token::BlockEnd => {}
-            _ => depth += 1,
-        }
-        is_tag_name = matches!(token, Token::BlockStart);
-        let enclosing: usize =
-            outer.iter().map(|(depth, _)| depth + 1).chain(open_elifs.iter().copied()).sum();
-        if depth + enclosing + open_elifs.len() > MAX_DEPTH {
-            return Err(TemplateFault {
-                line: span.start_line as usize,
-                cause: format!("more than {MAX_DEPTH} operators, brackets or conditions are nested"),
-                remedy: "split the expression with {% set %}".to_owned(),
-            });
-        }
+fn depth_fault(line: usize) -> TemplateFault {
+    TemplateFault {
+        line,
+        cause: format!("more than {MAX_DEPTH} operators, brackets or conditions are nested"),
+        remedy: "split the expression with {% set %}".to_owned(),
     }
-    Ok(())
 }
 
 /// What is certain about an expression, for all values of the template.
@@ -160,14 +133,35 @@ type Scope<'a> = BTreeMap<&'a str, Fact>;
 struct Analyzer<'a> {
     environment: &'a Environment<'static>,
     names: &'a [&'a str],
+    budget: Cell<usize>,
 }
 
 impl<'a> Analyzer<'a> {
+    /// Returns false once the budget has run out. From then on statements pass and expressions are unknown.
+    fn spend(&self, units: usize) -> bool {
+        self.budget.set(self.budget.get().saturating_sub(units));
+        self.budget.get() > 0
+    }
+
+    /// Pays for trying out an operation on these values.
+    fn spend_on_probe<'v>(&self, values: impl IntoIterator<Item = &'v Value>) -> bool {
+        let bytes: usize = values.into_iter().filter_map(Value::as_str).map(str::len).sum();
+        self.spend(PROBE_COST + bytes / BYTES_PER_UNIT)
+    }
+
+    /// Copies the scope for a branch, if the budget allows it.
+    fn fork(&self, scope: &Scope<'a>) -> Option<Scope<'a>> {
+        self.spend(scope.len()).then(|| scope.clone())
+    }
+
     fn block(&self, statements: &[Stmt<'a>], scope: &mut Scope<'a>) -> Result<(), TemplateFault> {
         statements.iter().try_for_each(|statement| self.statement(statement, scope))
     }
 
     fn statement(&self, statement: &Stmt<'a>, scope: &mut Scope<'a>) -> Result<(), TemplateFault> {
+        if !self.spend(1) {
+            return Ok(());
+        }
         match statement {
             Stmt::Template(template) => self.block(&template.children, scope),
             Stmt::EmitRaw(_) => Ok(()),
@@ -176,7 +170,7 @@ impl<'a> Analyzer<'a> {
                 Fact::Constant(value) if value.is_true() => self.block(&branch.true_body, scope),
                 Fact::Constant(_) => self.block(&branch.false_body, scope),
                 _ => {
-                    let mut other = scope.clone();
+                    let Some(mut other) = self.fork(scope) else { return Ok(()) };
                     let first = self.block(&branch.true_body, scope);
                     let second = self.block(&branch.false_body, &mut other);
                     merge(scope, other);
@@ -185,20 +179,20 @@ impl<'a> Analyzer<'a> {
             },
             Stmt::ForLoop(each) => {
                 let items = self.defined(&each.iter, scope)?;
-                let mut inner = scope.clone();
+                let Some(mut inner) = self.fork(scope) else { return Ok(()) };
                 inner.insert("loop", Fact::Unknown);
                 assign(&each.target, Fact::Unknown, &mut inner);
                 let body = self.block(&each.body, &mut inner);
                 if matches!(items, Fact::NonEmpty) && each.filter_expr.is_none() {
                     return body;
                 }
-                let mut other = scope.clone();
+                let Some(mut other) = self.fork(scope) else { return Ok(()) };
                 let otherwise = self.block(&each.else_body, &mut other);
                 merge(scope, other);
                 otherwise.or(body)
             }
             Stmt::WithBlock(with) => {
-                let mut inner = scope.clone();
+                let Some(mut inner) = self.fork(scope) else { return Ok(()) };
                 for (target, source) in &with.assignments {
                     assign(target, self.expression(source, &inner)?, &mut inner);
                 }
@@ -242,6 +236,9 @@ impl<'a> Analyzer<'a> {
     }
 
     fn expression(&self, expression: &Expr<'a>, scope: &Scope<'a>) -> Result<Fact, TemplateFault> {
+        if !self.spend(1) {
+            return Ok(Fact::Unknown);
+        }
         let all =
             |items: &[Expr<'a>]| items.iter().try_for_each(|item| self.expression(item, scope).map(drop));
         let list = |items: &[Expr<'a>]| {
@@ -308,6 +305,9 @@ impl<'a> Analyzer<'a> {
         let sample =
             |fact: &Fact| if matches!(fact, Fact::Text) { Some(Value::from("")) } else { fact.exact() };
         let (Some(a), Some(b)) = (sample(&left), sample(&right)) else { return Ok(Fact::Unknown) };
+        if !self.spend_on_probe([&a, &b]) {
+            return Ok(Fact::Unknown);
+        }
         let operands = Value::from(BTreeMap::from([("a".to_owned(), a), ("b".to_owned(), b)]));
         match self.environment.compile_expression(source).and_then(|probe| probe.eval(operands)) {
             Ok(value) if left.exact().and(right.exact()).is_some() => Ok(Fact::from_value(value)),
@@ -343,6 +343,9 @@ impl<'a> Analyzer<'a> {
         let Some(mut arguments) = self.arguments(&filter.args, scope)? else { return Ok(result) };
         let is_exact = input.exact().is_some();
         arguments.insert(0, input.exact().unwrap_or_else(|| Value::from("")));
+        if !self.spend_on_probe(&arguments) {
+            return Ok(Fact::Unknown);
+        }
         let Err(error) = state.apply_filter(name, &arguments) else { return Ok(result) };
         let is_certain = match error.kind() {
             ErrorKind::OutOfFuel => false,
@@ -364,7 +367,7 @@ impl<'a> Analyzer<'a> {
                 (None | Some(Fact::Text), _) => {
                     Err(fault(&call.expr, format!("function {} is unknown", function.id), "correct its name"))
                 }
-                (Some(Fact::Range), Some(arguments)) => {
+                (Some(Fact::Range), Some(arguments)) if self.spend_on_probe(&arguments) => {
                     let mut state = self.environment.empty_state();
                     let items =
                         state.lookup("range").and_then(|range| range.call(&mut state, &arguments).ok());
@@ -542,6 +545,27 @@ mod tests {
             assert!(check(&text, &["v"]).unwrap_err().cause.contains("nested"));
         }
         assert_eq!(check(&format!("{{{{ [{}] }}}}", "[-1], ".repeat(5000)), &[]), Ok(()));
+    }
+
+    #[test]
+    fn stops_at_work_budget() {
+        let names: Vec<String> = (0..6000).map(|number| format!("a{number}")).collect();
+        let wide = format!("{{% set {} = v %}}", names.join(","));
+        let long = format!("{{% set a = '{}' %}}", "a".repeat(30_000));
+        for costly in [
+            format!("{wide}{{% if v %}}{}{{% endif %}}", "{% elif v %}".repeat(990)),
+            format!("{wide}{}", "{% if v %}{% endif %}".repeat(10)),
+            format!("{wide}{}", "{% for a in v %}{% endfor %}".repeat(10)),
+            format!("{wide}{}", "{% with %}{% endwith %}".repeat(10)),
+            format!("{long}{}", "{{ a | length }}".repeat(20)),
+            "{{ 1 + 1 }}".repeat(2000),
+        ] {
+            assert_eq!(check(&format!("{costly}{{{{ typo }}}}"), &["v"]), Ok(()));
+            assert!(check(&format!("{{{{ typo }}}}{costly}"), &["v"]).is_err());
+            assert!(check(&format!("{costly}{{{{ v }}"), &["v"]).is_err(), "syntax is always checked");
+        }
+        let ordinary = "{% if v %}{{ v | trim | urlencode }}{% endif %}".repeat(300);
+        assert!(check(&format!("{ordinary}{{{{ typo }}}}"), &["v"]).is_err());
     }
 
     fn templates() -> impl Strategy<Value = String> {

@@ -1,0 +1,58 @@
+//! Limits the depth of a template's syntax tree, before the parser builds it and overflows the stack.
+
+use minijinja::{
+    Environment,
+    machinery::{Token, tokenize},
+};
+
+/// Limits the operators, brackets and `elif`s that depend on each other. The parser recurses for each.
+pub const MAX_DEPTH: usize = 1000;
+
+/// Returns the first line at which a template exceeds [`MAX_DEPTH`].
+pub fn find_too_deep(text: &str, environment: &Environment<'_>) -> Option<usize> {
+    // The depths of the current list item and of the deepest earlier one, and the same for outer brackets.
+    let (mut depth, mut deepest) = (0, 0);
+    let mut outer = Vec::new();
+    // The number of branches so far in each open `if`.
+    let mut branches = Vec::new();
+    // The depth that all open brackets and conditions add.
+    let mut enclosing = 0;
+    let mut is_tag_name = false;
+    // The parser stops at an invalid token or an unmatched bracket too, and reports it.
+    for (token, span) in tokenize(text, false, environment.syntax().clone()).map_while(Result::ok) {
+        match token {
+            Token::Ident("if") if is_tag_name => {
+                branches.push(1);
+                enclosing += 1;
+            }
+            Token::Ident("elif") if is_tag_name => {
+                if let Some(count) = branches.last_mut() {
+                    *count += 1;
+                    enclosing += 1;
+                }
+            }
+            Token::Ident("endif") if is_tag_name => enclosing -= branches.pop().unwrap_or(0),
+            Token::VariableStart | Token::BlockStart => (depth, deepest) = (0, 0),
+            Token::Comma => (depth, deepest) = (0, deepest.max(depth)),
+            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
+                outer.push((depth, deepest));
+                enclosing += depth + 1;
+                (depth, deepest) = (0, 0);
+            }
+            Token::ParenClose | Token::BracketClose | Token::BraceClose => {
+                let (before, outer_deepest) = outer.pop()?;
+                enclosing -= before + 1;
+                (depth, deepest) = (before.max(deepest).max(depth) + 1, outer_deepest);
+            }
+            Token::Ident("not" | "and" | "or" | "if" | "in" | "is") => depth += 1,
+            Token::Ident(_) | Token::Str(_) | Token::String(_) | Token::Int(_) | Token::Float(_) => {}
+            Token::TemplateData(_) | Token::VariableEnd | Token::BlockEnd => {}
+            _ => depth += 1,
+        }
+        is_tag_name = matches!(token, Token::BlockStart);
+        if depth + enclosing > MAX_DEPTH {
+            return Some(span.start_line as usize);
+        }
+    }
+    None
+}
