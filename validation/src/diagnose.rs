@@ -30,6 +30,7 @@ pub(super) fn undecodable(schema: &Value, text: &str, value: &Value, admin: Sock
     problems.extend(rules::plain_issuer(value));
     let files = value.get("files").and_then(|files| Files::deserialize(files).ok());
     problems.extend(files.iter().flat_map(file_items::check));
+    problems.extend(files.iter().flat_map(file_items::check_templates));
     let mut rejected = wrong(text, problems, Shape::of(schema, text, value));
     if rejected.problems.is_empty() {
         let mut problems = vec![undecoded(value)];

@@ -30,6 +30,18 @@ pub(super) fn check(files: &Files) -> Vec<Problem> {
     problems
 }
 
+/// Returns the errors in the texts of templates. Each affects only its own file.
+pub(super) fn check_templates(files: &Files) -> Vec<Problem> {
+    let check = |(index, item): (usize, &FileItem)| {
+        let template = item.template.as_ref()?;
+        let names: Vec<&str> = template.values.iter().map(|value| value.name.as_str()).collect();
+        let fault = template_check::check(&template.text, &names).err()?;
+        let message = format!("line {} of the template has an error: {}", fault.line, fault.cause);
+        Some(Problem::at(format!("files.items[{index}].template.text"), message, fault.remedy))
+    };
+    files.items.iter().enumerate().filter_map(check).collect()
+}
+
 fn item(item: &FileItem, at: &mut At<'_>) {
     let FileItemSettings { key, max_size, reload, .. } = &item.settings;
     if item.source().is_none() {
@@ -47,13 +59,6 @@ fn item(item: &FileItem, at: &mut At<'_>) {
         if value.source().is_none() {
             let message = format!("the value {} does not have exactly one source", value.name);
             at.item("template.values", index).wrong(message, "write exactly one of key and the others");
-        }
-    }
-    if let Some(template) = &item.template {
-        let names: Vec<&str> = template.values.iter().map(|value| value.name.as_str()).collect();
-        if let Err(fault) = template_check::check(&template.text, &names) {
-            let message = format!("line {} of the template can never render: {}", fault.line, fault.cause);
-            at.field("template.text").wrong(message, fault.remedy);
         }
     }
     // In characters, as API servers count.

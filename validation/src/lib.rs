@@ -1,5 +1,5 @@
 //! Validates a sidecar's configuration without any I/O. The sidecar runs the [`Validator`] on each configuration that it
-//! reads, and the operator on each one that it writes, so the two always agree.
+//! reads, and the operator on each one that it writes, so a sidecar accepts all that the operator does.
 //!
 //! All errors of a file are reported together, each with its line, field and remedy. An unknown field is an error too,
 //! because it may be a misspelt security setting. In a file from an operator, which may be newer, it is a warning.

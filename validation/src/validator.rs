@@ -19,6 +19,7 @@ pub const MAX_SIZE: usize = 1024 * 1024;
 pub struct Validator {
     schema: Value,
     admin: SocketAddr,
+    tolerates_template_errors: bool,
 }
 
 /// A configuration without errors.
@@ -34,7 +35,14 @@ pub struct Validated {
 impl Validator {
     /// `admin` is the address of the sidecar's own endpoints, which no listener may use.
     pub fn new(admin: SocketAddr) -> Self {
-        Self { schema: crds::generate::config_schema(), admin }
+        Self { schema: crds::generate::config_schema(), admin, tolerates_template_errors: false }
+    }
+
+    /// Reports errors in templates as warnings. Earlier releases accepted and stored such configurations, and
+    /// a sidecar must still start with them.
+    #[must_use]
+    pub fn tolerating_template_errors(self) -> Self {
+        Self { tolerates_template_errors: true, ..self }
     }
 
     pub fn validate(&self, bytes: &[u8]) -> Result<Validated, Rejected> {
@@ -73,12 +81,17 @@ impl Validator {
         problems.extend(rules::plain_issuer(&value));
         problems.extend(config.aws_credentials.iter().filter_map(rules::credentials));
         problems.extend(config.files.iter().flat_map(file_items::check));
+        let mut template_errors: Vec<_> = config.files.iter().flat_map(file_items::check_templates).collect();
+        if !self.tolerates_template_errors {
+            problems.append(&mut template_errors);
+        }
         let shape = shape::Shape::of(schema, text, &value);
         if !problems.is_empty() || !shape.problems.is_empty() {
             return Err(diagnose::wrong(text, problems, shape));
         }
         let mut warnings = shape.unknown;
         warnings.extend(shape.unguarded.iter().cloned());
+        warnings.extend(template_errors);
         warnings.extend(routes::repeated(&config.http));
         warnings.extend(stack::limits_without_users(&config.http));
         if config.listeners().next().is_none() && config.kv.is_none() && config.files.is_none() {

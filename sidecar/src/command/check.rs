@@ -12,7 +12,7 @@ use crds::config::FileSource;
 use super::default_admin_address;
 use crate::{
     config::{
-        Checked, CheckedListener, load,
+        Checked, CheckedListener, load_strictly,
         source::{Reading, file},
     },
     preflight::{loops, stores},
@@ -35,7 +35,7 @@ pub(super) fn check(
         }
     };
     let admin = admin.unwrap_or_else(default_admin_address);
-    match load(&document.bytes, admin) {
+    match load_strictly(&document.bytes, admin) {
         Ok(loaded) => {
             let text = String::from_utf8_lossy(&document.bytes);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

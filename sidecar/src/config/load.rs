@@ -15,10 +15,19 @@ pub struct Loaded {
     pub warnings: Vec<Problem>,
 }
 
-/// Reads a configuration. `admin` is the address of the sidecar's own endpoints, which no listener may take.
+/// Reads a configuration to run it. `admin` is the address of the sidecar's own endpoints, which no listener may take.
 pub fn load(bytes: &[u8], admin: SocketAddr) -> Result<Loaded, Rejected> {
     // Built for each file, so that its memory is not held between reloads.
-    let Validated { config, warnings, unguarded } = Validator::new(admin).validate(bytes)?;
+    load_with(&Validator::new(admin).tolerating_template_errors(), bytes)
+}
+
+/// Like [`load`], but an error in a template rejects the configuration, as in the operator.
+pub fn load_strictly(bytes: &[u8], admin: SocketAddr) -> Result<Loaded, Rejected> {
+    load_with(&Validator::new(admin), bytes)
+}
+
+fn load_with(validator: &Validator, bytes: &[u8]) -> Result<Loaded, Rejected> {
+    let Validated { config, warnings, unguarded } = validator.validate(bytes)?;
     let withheld = withheld(&config, unguarded);
     Ok(Loaded { config: Checked::new(config, withheld), warnings })
 }

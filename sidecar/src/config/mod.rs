@@ -11,5 +11,5 @@ mod tests;
 
 pub use checked::{Checked, CheckedListener};
 pub use kv::{KvRole, KvSocket};
-pub use load::{Loaded, load};
+pub use load::{Loaded, load, load_strictly};
 pub use validation::{ALL, KV_STORE, Lines, MAX_SIZE, Problem, Rejected};

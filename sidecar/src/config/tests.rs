@@ -12,7 +12,7 @@ fn report(name: &str, bytes: &[u8]) -> String {
     let lines = |kind: &str, problems: &[Problem]| -> String {
         problems.iter().map(|problem| format!("{kind}{}\n", problem.in_file(name))).collect()
     };
-    match load(bytes, admin()) {
+    match load_strictly(bytes, admin()) {
         Ok(loaded) => format!("OK\n{}", lines("warning: ", &loaded.warnings)),
         Err(rejected) => lines("", &rejected.problems) + &lines("warning: ", &rejected.warnings),
     }

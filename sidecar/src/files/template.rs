@@ -10,7 +10,10 @@ use minijinja::{Error, ErrorKind, value::Value};
 use tokio::task;
 
 use super::source::{self, Contents, Seen, Values};
-use validation::template_environment::{environment, with_large_stack};
+use validation::{
+    template_depth::{MAX_DEPTH, find_too_deep},
+    template_environment::{environment, with_large_stack},
+};
 
 /// Values are no larger, as those of the store are.
 const LARGEST_VALUE: u64 = 1 << 20;
@@ -30,6 +33,10 @@ enum TemplateError {
         "its template needs too much memory or time in line {0}; simplify it, or make the values smaller"
     )]
     OverBudget(usize),
+    #[error(
+        "its template nests more than {MAX_DEPTH} operators, brackets or conditions in line {0}; split it"
+    )]
+    TooDeep(usize),
     #[error("failed to start a thread for its template ({0}); raise the limit on processes")]
     NoThread(io::ErrorKind),
 }
@@ -125,10 +132,14 @@ fn render(text: &str, values: &[(&str, Bytes)], max_size: u64) -> Result<Vec<u8>
     let mut output = LimitedOutput { bytes: Vec::new(), limit: max_size as usize + 1 };
     let render = || {
         let environment = environment(max_size.max(MAX_INTERMEDIATE_BYTES))?;
-        environment.template_from_str(text)?.render_captured_to(Value::from(context), &mut output).map(drop)
+        if let Some(line) = find_too_deep(text, &environment) {
+            return Err(TemplateError::TooDeep(line));
+        }
+        environment.template_from_str(text)?.render_captured_to(Value::from(context), &mut output)?;
+        Ok(())
     };
     match with_large_stack(render).map_err(|error| TemplateError::NoThread(error.kind()))? {
-        Err(error) if output.bytes.len() < output.limit => Err(error.into()),
+        Err(error) if output.bytes.len() < output.limit => Err(error),
         _ => Ok(output.bytes),
     }
 }

@@ -240,3 +240,33 @@ fn key_name_cannot_forge_log_line() {
     let log = retry("the log line", || Some(sidecar.log()).filter(|log| log.contains("forged")));
     assert!(log.contains(r#"file="up.d/a\nforged""#), "{log}");
 }
+
+#[test]
+fn broken_template_affects_only_its_file() {
+    let place = tempfile::tempdir().unwrap();
+    let source = place.path().join("source");
+    settle(&source, "1");
+    let values = json!([{"name": "v", "file": source}]);
+    let item = |path: &str, text: &str| json!({"path": path, "template": {"text": text, "values": values}});
+    let deep = format!("{{{{ {}1 }}}}", "-".repeat(30_000));
+    let items =
+        [item("good", "{{ v }}"), item("typo", "{{ w }}"), item("syntax", "{{ v }"), item("deep", &deep)];
+    let text = config(place.path(), "0s", json!(items));
+    let sidecar = Sidecar::start(&[]);
+    sidecar.write(&text);
+    for expected in [
+        "typo is missing: its template fails",
+        "syntax is missing: its template fails",
+        "deep is missing: its template nests",
+    ] {
+        retry(expected, || {
+            ready(&sidecar).filter(|(status, body)| *status == 200 && body.contains(expected))
+        });
+    }
+    retry("the good file", || fs::read(place.path().join("good")).ok());
+    retry("the warning", || sidecar.log().contains("w is undefined").then_some(()));
+
+    let path = place.path().join("config.yaml");
+    settle(&path, &text);
+    assert_eq!(run(&["check", "--config", path.to_str().unwrap()]).0, Some(1));
+}
