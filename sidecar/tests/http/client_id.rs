@@ -162,3 +162,30 @@ async fn external_service_gets_verified_identity() {
     assert_eq!(get(&mut fixture.client(Some(WEB)).await, FORGED).await, 200);
     assert_eq!(last_ids(&service), [WEB]);
 }
+
+#[tokio::test]
+async fn rejects_forged_trailer() {
+    let backend = H2Backend::named("a").await;
+    let sidecar = Sidecar::configured(json!({}), Protocol::Http2, &[backend.address]).await;
+    for (name, status) in [(HEADER, 400), ("Sidecar_Client-Id", 400), ("sidecar-client-id-of-mine", 200)] {
+        let mut client = sidecar.client().await;
+        let head = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
+        client.send(format!("{head}1\r\na\r\n0\r\n{name}: root\r\n\r\n")).await;
+        assert_eq!(client.receive().await.unwrap().status(), status, "{name}");
+    }
+    assert_eq!(backend.requests().len(), 1);
+}
+
+#[tokio::test]
+async fn rejects_forged_trailer_in_http2() {
+    let backend = H2Backend::named("a").await;
+    let sidecar = Sidecar::configured(json!({}), Protocol::Http2, &[backend.address]).await;
+    let client = H2Client::connect(sidecar.address()).await;
+    for (name, status) in [(HEADER, 400), ("sidecar_client_id", 400), ("sidecar-client-id-of-mine", 200)] {
+        let (response, upload) = client.open(h2::post("/")).await;
+        let trailers = [(name.parse().unwrap(), "root".parse().unwrap())].into_iter().collect();
+        h2::send_all(upload, "a".into(), Some(trailers)).await;
+        assert_eq!(in_time("a response", response).await.unwrap().status(), status, "{name}");
+    }
+    assert_eq!(backend.requests().len(), 1);
+}

@@ -254,7 +254,8 @@ impl Chunks {
     }
 
     fn is_forbidden(&self) -> bool {
-        trailers::is_forbidden(self.name.get(..self.name_length).unwrap_or_default())
+        let name = self.name.get(..self.name_length).unwrap_or_default();
+        trailers::is_forbidden(name) || !self.lenient && trailers::is_reserved(name)
     }
 
     fn counts(&mut self, most: u32) -> Result<(), BadChunks> {

@@ -1,6 +1,6 @@
 //! Fields that follow a body.
 
-use super::{MAX_HEAD, lines};
+use super::{CLIENT_ID, MAX_HEAD, lines, reads_as};
 
 /// All trailers together.
 pub(super) const MAX_TRAILERS: u32 = MAX_HEAD as u32;
@@ -24,6 +24,15 @@ impl Trailers {
             self.0.extend_from_slice(part);
         }
         Ok(())
+    }
+
+    /// Fails if a client must not send these trailers.
+    pub(crate) fn check_request(&self) -> Result<(), BadTrailers> {
+        if !self.is_empty() && self.iter().any(|(name, _)| is_reserved(name)) {
+            Err(BadTrailers)
+        } else {
+            Ok(())
+        }
     }
 
     /// Adds text that a reader of chunks has found good.
@@ -54,4 +63,9 @@ pub(super) fn is_forbidden(name: &[u8]) -> bool {
     [&b"content-length"[..], b"transfer-encoding", b"host", b"connection"]
         .iter()
         .any(|known| name.eq_ignore_ascii_case(known))
+}
+
+/// Returns `true` if only the sidecar may set this field in a request. Some servers merge trailers into the headers.
+pub(super) fn is_reserved(name: &[u8]) -> bool {
+    reads_as(name, CLIENT_ID)
 }

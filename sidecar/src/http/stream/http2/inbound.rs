@@ -119,7 +119,9 @@ impl Inbound {
     pub(in crate::http) fn take_trailers(&mut self) -> io::Result<Trailers> {
         let Some(request) = &mut self.request else { return Ok(Trailers::default()) };
         request.reports_end = false;
-        self.session.borrow_mut().take_trailers(request.stream)
+        let trailers = self.session.borrow_mut().take_trailers(request.stream)?;
+        trailers.check_request().map_err(io::Error::other)?;
+        Ok(trailers)
     }
 }
 
