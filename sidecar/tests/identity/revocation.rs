@@ -71,6 +71,26 @@ fn removed_account_loses_tcp_connection() {
 }
 
 #[test]
+fn expired_identity_keeps_allowed_connection() {
+    let authority = Authority::named("ca");
+    let application = Backend::start("a");
+    let port = free_port();
+    let (server, identity) = pod(&authority, "storage/orders", &inbound(port, &application, "shop/*"));
+    server.sidecar.wait_ready();
+    let mut allowed = Connection::open(&authority, "shop/web", port);
+    let mut witness = Connection::open(&authority, "shop/batch", port);
+    let expiry = || server.sidecar.metric("sidecar_identity_expiry_timestamp_seconds");
+    let before = expiry();
+    let mut expired = params("storage/orders");
+    expired.not_after = expired.not_before + Duration::from_secs(1);
+    identity.certify(&authority, &expired);
+    retry("the expired certificate", || (expiry() != before).then_some(()));
+    server.reconfigure(&inbound(port, &application, "shop/web"));
+    retry("the reset", || (!witness.is_served()).then_some(()));
+    assert!(allowed.is_served() && allowed.is_served());
+}
+
+#[test]
 fn replaced_ca_loses_tcp_connection() {
     let old = Authority::named("old");
     let new = Authority::named("new");

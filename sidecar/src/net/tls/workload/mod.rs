@@ -98,7 +98,11 @@ impl WorkloadIdentity {
 impl Credentials {
     /// The certificate; none where it has expired, or no CA is known to verify peers by.
     pub fn own(&self) -> Option<&OwnCertificate> {
-        self.own.as_ref().filter(|own| own.expires > now() && !self.roots.is_empty())
+        self.own_ignoring_expiry().filter(|own| own.expires > now())
+    }
+
+    fn own_ignoring_expiry(&self) -> Option<&OwnCertificate> {
+        self.own.as_ref().filter(|_| !self.roots.is_empty())
     }
 
     /// For servers of the same CAs that are known by their names, such as the operator. None without its own certificate.

@@ -96,17 +96,18 @@ impl MutualTls {
         })
     }
 
-    /// Returns the policy for connections that are already open. They do not depend on the sidecar's own certificate, so
-    /// the last policy stays in force while that is expired or a file is missing.
+    /// Returns the policy for connections that are already open. They only depend on the trust domain of the sidecar's
+    /// own certificate, which may have expired. The last policy stays in force while a file is missing.
     pub fn client_policy(&self) -> ClientPolicy {
-        let policy = self.current(&self.client_policy, |credentials, own| {
-            let mut roots = RootCertStore::clone(credentials.roots());
-            roots.extend(credentials.rotation.retired().iter().cloned());
-            let roots = Arc::new(roots);
-            let keys: Vec<&[u8]> = roots.roots.iter().map(|ca| &*ca.subject_public_key_info).collect();
-            let verifier = Arc::new(self.client_verifier(Arc::clone(&roots), own)?);
-            Ok(ClientPolicy::new(verifier, (keys, &self.trusted, own.trust_domain())))
-        });
+        let policy =
+            self.cached(&self.client_policy, Credentials::own_ignoring_expiry, |credentials, own| {
+                let mut roots = RootCertStore::clone(credentials.roots());
+                roots.extend(credentials.rotation.retired().iter().cloned());
+                let roots = Arc::new(roots);
+                let keys: Vec<&[u8]> = roots.roots.iter().map(|ca| &*ca.subject_public_key_info).collect();
+                let verifier = Arc::new(self.client_verifier(Arc::clone(&roots), own)?);
+                Ok(ClientPolicy::new(verifier, (keys, &self.trusted, own.trust_domain())))
+            });
         let last = || self.client_policy.load().as_deref().map(|(_, policy)| Arc::clone(policy));
         policy.ok().or_else(last).map_or_else(ClientPolicy::reject_all, Arc::unwrap_or_clone)
     }
@@ -126,8 +127,18 @@ impl MutualTls {
         made: &Made<T>,
         make: impl FnOnce(&Credentials, &OwnCertificate) -> Result<T, Problem>,
     ) -> Result<Arc<T>, Problem> {
+        self.cached(made, Credentials::own, make)
+    }
+
+    /// Returns the value for the current credentials, if `certificate` finds a usable certificate in them.
+    fn cached<T>(
+        &self,
+        made: &Made<T>,
+        certificate: fn(&Credentials) -> Option<&OwnCertificate>,
+        make: impl FnOnce(&Credentials, &OwnCertificate) -> Result<T, Problem>,
+    ) -> Result<Arc<T>, Problem> {
         let credentials = self.identity.current().ok_or_else(no_identity)?;
-        let own = credentials.own().ok_or_else(no_identity)?;
+        let own = certificate(&credentials).ok_or_else(no_identity)?;
         if let Some((_, value)) = made.load().as_deref().filter(|(of, _)| Arc::ptr_eq(of, &credentials)) {
             return Ok(Arc::clone(value));
         }
