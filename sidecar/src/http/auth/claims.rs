@@ -6,6 +6,9 @@ use crds::config::ClaimHeader;
 use percent_encoding::percent_encode_byte;
 use serde_json::{Map, Value};
 
+/// Applications split this header at commas, so a single value in it is a list of one item.
+pub(super) const GROUPS_HEADER: &str = "X-Forwarded-Groups";
+
 /// The claims of a token that was verified.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Claims(Map<String, Value>);
@@ -61,7 +64,7 @@ impl Claims {
                     let items = items.iter().filter(|item| !item.is_null());
                     items.map(|item| escape(&text_or_json(item), true)).collect::<Vec<_>>().join(",")
                 }
-                Some(value) => escape(&text_or_json(value), false),
+                Some(value) => escape(&text_or_json(value), header.eq_ignore_ascii_case(GROUPS_HEADER)),
             };
             if !value.is_empty() {
                 for part in [header, ": ", &value, "\r\n"] {

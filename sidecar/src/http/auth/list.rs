@@ -11,17 +11,40 @@ const LDAP_ATTRIBUTES: [&str; 9] = ["CN", "L", "ST", "O", "OU", "C", "STREET", "
 #[error("a quoted item must end with a quote before the next comma; write \"a,b\",c")]
 pub(crate) struct UnbalancedQuote;
 
+/// The text between two separating commas.
+struct Field {
+    text: String,
+    /// The `name` of an unquoted `name=value`.
+    attribute: Option<String>,
+}
+
 /// Returns the items of a list. An empty string is one empty item.
-pub(crate) fn split_list(mut text: &str) -> Result<Vec<String>, UnbalancedQuote> {
+pub(crate) fn split_list(text: &str) -> Result<Vec<String>, UnbalancedQuote> {
+    let fields = split_fields(text)?;
     let mut items = Vec::new();
+    for run in fields.chunk_by(|a, b| a.attribute.is_some() && b.attribute.is_some()) {
+        let texts = run.iter().map(|field| field.text.clone());
+        // Without an LDAP attribute, they are separate items such as `team=a,team=b` or `GET=/a,POST=/b`.
+        if run.iter().filter_map(|field| field.attribute.as_deref()).any(is_ldap_attribute) {
+            items.push(texts.collect::<Vec<_>>().join(","));
+        } else {
+            items.extend(texts);
+        }
+    }
+    Ok(items)
+}
+
+fn split_fields(mut text: &str) -> Result<Vec<Field>, UnbalancedQuote> {
+    let mut fields = Vec::new();
     loop {
-        let (item, rest) = match text.strip_prefix('"') {
+        let attribute = attribute(text).map(str::to_owned);
+        let (field, rest) = match text.strip_prefix('"') {
             Some(quoted) => take_quoted(quoted)?,
-            None => take_unquoted(text),
+            None => take_unquoted(text, attribute.is_some()),
         };
-        items.push(item);
+        fields.push(Field { text: field, attribute });
         if rest.is_empty() {
-            return Ok(items);
+            return Ok(fields);
         }
         text = rest.strip_prefix(',').ok_or(UnbalancedQuote)?;
     }
@@ -39,30 +62,30 @@ fn take_quoted(mut text: &str) -> Result<(String, &str), UnbalancedQuote> {
     }
 }
 
-/// Returns the first item, and the text from the comma that ends it.
-fn take_unquoted(text: &str) -> (String, &str) {
+/// Returns the first field, and the text from the comma that ends it. A backslash escapes a comma in an attribute's value.
+fn take_unquoted(text: &str, is_attribute: bool) -> (String, &str) {
     let mut commas = text.match_indices(',').map(|(index, _)| index);
     let end = commas.find(|index| {
         let before = &text[..*index];
         let after = &text[index + 1..];
-        !is_in_distinguished_name(before, after) && !is_in_repetition(before, after)
+        let is_escaped = is_attribute && before.ends_with('\\');
+        !is_escaped && !is_in_repetition(before, after)
     });
     let (item, rest) = text.split_at(end.unwrap_or(text.len()));
     (item.to_owned(), rest)
 }
 
-fn is_in_distinguished_name(before: &str, after: &str) -> bool {
-    if ldap_attribute(before).is_none() {
-        return false;
-    }
-    // Domain components come last, so any other attribute after one starts the next name.
-    let previous = before.rsplit(',').next().and_then(ldap_attribute);
-    before.ends_with('\\') || ldap_attribute(after).is_some_and(|next| previous != Some("DC") || next == "DC")
+/// Returns the name if `text` starts with `name=`. The name may be an object identifier.
+fn attribute(text: &str) -> Option<&str> {
+    let text = text.trim_start();
+    let end =
+        text.find(|character: char| !character.is_ascii_alphanumeric() && !"-._".contains(character))?;
+    let (name, rest) = text.split_at(end);
+    (!name.is_empty() && rest.trim_start().starts_with('=')).then_some(name)
 }
 
-fn ldap_attribute(text: &str) -> Option<&'static str> {
-    let (name, _) = text.trim_start().split_once('=')?;
-    LDAP_ATTRIBUTES.into_iter().find(|attribute| attribute.eq_ignore_ascii_case(name))
+fn is_ldap_attribute(name: &str) -> bool {
+    LDAP_ATTRIBUTES.iter().any(|attribute| attribute.eq_ignore_ascii_case(name))
 }
 
 fn is_in_repetition(before: &str, after: &str) -> bool {
@@ -83,7 +106,10 @@ mod tests {
             ("a,b c,", &["a", "b c", ""]),
             (r#""a,b",c,"d""e",f"g"#, &["a,b", "c", "d\"e", "f\"g"]),
             ("CN=Admins,OU=Berlin,staff", &["CN=Admins,OU=Berlin", "staff"]),
-            ("cn=a, dc=x,dc=y,cn=b,dc=x", &["cn=a, dc=x,dc=y", "cn=b,dc=x"]),
+            ("cn=a, dc=x,dc=y,cn=b,dc=x", &["cn=a, dc=x,dc=y,cn=b,dc=x"]),
+            ("cn=admins,dc=example,o=Acme", &["cn=admins,dc=example,o=Acme"]),
+            ("a,gidNumber=500,2.5.4.3=b,ou=groups,c", &["a", "gidNumber=500,2.5.4.3=b,ou=groups", "c"]),
+            ("team=a,team=b", &["team=a", "team=b"]),
             (r"CN=Doe\, Jo,OU=x", &[r"CN=Doe\, Jo,OU=x"]),
             (r#""OU=a","OU=b""#, &["OU=a", "OU=b"]),
             ("GET=/a,POST=/b", &["GET=/a", "POST=/b"]),

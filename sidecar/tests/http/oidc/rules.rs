@@ -150,6 +150,27 @@ async fn forwards_200_groups() {
 }
 
 #[tokio::test]
+async fn escapes_commas_in_single_group() {
+    let guarded = Guarded::start(json!({}), json!({})).await;
+    guarded.provider.change(|books| books.claims["groups"] = json!("guests,admins"));
+    assert_eq!(guarded.logged_in().await.fetch("/").await.status(), 200);
+    assert_eq!(guarded.backend.requests()[0].header("x-forwarded-groups"), Some("guests%2Cadmins"));
+}
+
+#[tokio::test]
+async fn auth_query_keeps_ldap_names_whole() {
+    let guarded = Guarded::start(json!({}), json!({})).await;
+    guarded.provider.change(|books| books.claims["groups"] = json!(["o=Acme", "ou=groups", "team=b"]));
+    let mut browser = guarded.logged_in().await;
+    for (groups, status) in
+        [("cn=admins,dc=example,o=Acme", 403), ("gidNumber=500,ou=groups", 403), ("team=a,team=b", 202)]
+    {
+        let response = browser.fetch(&format!("/oauth2/auth?allowed_groups={groups}")).await;
+        assert_eq!(response.status(), status, "{groups}");
+    }
+}
+
+#[tokio::test]
 async fn auth_query_keeps_commas_in_groups() {
     let guarded = Guarded::start(json!({}), json!({})).await;
     guarded.provider.change(|books| books.claims["groups"] = json!(["OU=Berlin", "a,b"]));

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::issuer::User;
-use crate::http::auth::claims::{Claims, escape};
+use crate::http::auth::claims::{Claims, GROUPS_HEADER, escape};
 
 /// The headers of oauth2-proxy, by the claims that they tell.
 const HEADERS: [(&str, &str); 4] = [
     ("sub", "X-Forwarded-User"),
     ("email", "X-Forwarded-Email"),
-    ("groups", "X-Forwarded-Groups"),
+    ("groups", GROUPS_HEADER),
     ("preferred_username", "X-Forwarded-Preferred-Username"),
 ];
 const ACCESS_TOKEN: &str = "X-Forwarded-Access-Token";
