@@ -1,7 +1,8 @@
 //! What becomes of a request by who its client is.
 
-use std::rc::Rc;
+use std::{rc::Rc, sync::Arc};
 
+use crds::config::External;
 use futures::future::LocalBoxFuture;
 
 use crate::http::{
@@ -49,11 +50,26 @@ pub(in crate::http) struct Admitted {
     pub(in crate::http) without: Option<&'static str>,
     /// Header lines for the client.
     pub(in crate::http) response: Option<Rc<str>>,
+    pub(in crate::http) grant: Option<Grant>,
+}
+
+/// The mechanism that admitted a request. After a change of access, the request is checked against that mechanism again.
+#[derive(Debug, Clone)]
+pub(in crate::http) enum Grant {
+    /// Holds the digest of the verified token.
+    Token(Rc<[u8; 32]>),
+    ApiKey,
+    Password,
+    /// Holds the sealed session if a refresh has replaced the one in the request's cookie.
+    Session(Option<Rc<str>>),
+    Certificate,
+    /// Holds the settings of the service that decided.
+    External(Arc<External>),
 }
 
 impl Admitted {
-    pub(super) fn known_as(name: Option<&str>) -> Self {
-        Self { name: Some(Rc::from(name.unwrap_or_default())), ..Self::default() }
+    pub(super) fn known_as(name: Option<&str>, grant: Grant) -> Self {
+        Self { name: Some(Rc::from(name.unwrap_or_default())), grant: Some(grant), ..Self::default() }
     }
 }
 

@@ -7,7 +7,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use crds::config::External;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use tokio::runtime::Handle;
 
-use super::{Admitted, Checked, Decision, Visit, jwt::KeySets};
+use super::{Admitted, Checked, Decision, Grant, Visit, jwt::KeySets};
 use crate::{
     http::{
         message::{CLIENT_ID, reads_as},
@@ -65,8 +64,8 @@ const UNDECIDED: &str = "the service that is asked about it did not decide; the 
 
 #[derive(Debug)]
 pub(super) struct Service {
+    pub(super) settings: Arc<External>,
     remote: Arc<Remote>,
-    timeout: Duration,
     /// Headers of its response that the backend gets.
     pub(super) headers: Vec<String>,
     control: Handle,
@@ -79,8 +78,8 @@ impl Service {
         let control =
             Handle::try_current().map_err(|_| Problem::new("there is no runtime for it", REPORT))?;
         Ok(Self {
+            settings: Arc::new(settings.clone()),
             remote: Arc::new(sets.remote(settings.url.clone(), settings.tls.as_ref())?),
-            timeout: settings.timeout.as_std(),
             headers: settings.response_headers.clone(),
             control,
             failing: AtomicBool::new(false),
@@ -92,7 +91,7 @@ impl Service {
             method: Method::GET,
             headers: headers(visit),
             body: Bytes::new(),
-            limit: self.timeout,
+            limit: self.settings.timeout.as_std(),
             most: MOST,
         };
         Checked::Wait(Box::pin(async move {
@@ -136,7 +135,8 @@ impl Service {
                 }
             }
         }
-        Decision::Admit(Admitted { lines: Some(Rc::from(lines)), ..Admitted::known_as(name.as_deref()) })
+        let client = Admitted::known_as(name.as_deref(), Grant::External(Arc::clone(&self.settings)));
+        Decision::Admit(Admitted { lines: Some(Rc::from(lines)), ..client })
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) mod fuzzing;
 use std::sync::Arc;
 
 use crds::config::Authentication;
-pub(super) use decision::{Admitted, Checked, Decision, Visit};
+pub(super) use decision::{Admitted, Checked, Decision, Grant, Visit};
 pub use jwt::KeySets;
 pub(super) use jwt::{DESCRIPTORS, Tokens};
 pub use keys::KeyFiles;
@@ -248,7 +248,7 @@ impl Authenticator {
         let (keys, header) = self.keys.as_ref()?;
         let value = visit.request.fields.get(header)?;
         Some(match keys.current().name_of(secret(header, value)) {
-            Some(name) => self.allow(&[name], Admitted::known_as(Some(name))),
+            Some(name) => self.allow(&[name], Admitted::known_as(Some(name), Grant::ApiKey)),
             None => Checked::refused(self.unknown(None, "")),
         })
     }
@@ -259,7 +259,7 @@ impl Authenticator {
         let lists = [&identity.dns_names, &identity.uris, &identity.emails];
         let names = identity.common_name.iter().chain(lists.into_iter().flatten());
         let names: Vec<_> = names.map(String::as_str).collect();
-        Some(self.allow(&names, Admitted::known_as(names.first().copied())))
+        Some(self.allow(&names, Admitted::known_as(names.first().copied(), Grant::Certificate)))
     }
 
     /// Looks at name and password. None where a request has none.

@@ -9,7 +9,11 @@ use std::{any::Any, sync::Arc, time::Duration};
 use crds::config::Authentication;
 use tokio::time::{sleep, timeout};
 
-use super::{Admitted, Authenticator, Checked, Decision, Tokens, Visit, jwt::TokenOutcome};
+use super::{
+    Admitted, Authenticator, Checked, Decision, Grant, Tokens, Visit,
+    jwt::TokenOutcome,
+    oidc::{Login, User},
+};
 use crate::http::reply::Refusal;
 
 /// A request that cannot be decided within this time, because a key set or a service is unavailable, is ended.
@@ -45,45 +49,84 @@ impl Authenticator {
         }
     }
 
-    /// Returns `true` if the request may continue.
-    pub(in crate::http) async fn reauthorize(&self, visit: &Visit<'_>) -> bool {
+    /// Returns the grant under which the request may continue, or `None` if it must end.
+    pub(in crate::http) async fn reauthorize(
+        &self,
+        visit: &Visit<'_>,
+        grant: Option<&Grant>,
+    ) -> Option<Grant> {
         let decide = async {
             loop {
-                let decision = match self.recheck(visit) {
-                    None => return false,
-                    Some(Checked::Done(decision)) => Some(decision),
-                    Some(Checked::Wait(pending)) => pending.await,
+                let rechecked = grant.and_then(|grant| self.recheck(visit, grant));
+                let decision = match rechecked.or_else(|| self.check_credentials(visit))? {
+                    Checked::Done(decision) => Some(decision),
+                    Checked::Wait(pending) => pending.await,
                 };
                 match decision {
                     None => {}
                     Some(Decision::Refuse(Refusal::NoKeys | Refusal::Undecided(_))) => {
                         sleep(RETRY_INTERVAL).await;
                     }
-                    Some(decision) => return matches!(decision, Decision::Admit(_)),
+                    Some(Decision::Admit(client)) => return client.grant,
+                    Some(_) => return None,
                 }
             }
         };
-        timeout(DECISION_TIMEOUT, decide).await.unwrap_or(false)
+        timeout(DECISION_TIMEOUT, decide).await.ok().flatten()
     }
 
-    /// Checks the request's credentials in the order of [`Self::identify`]. Returns `None` if it has none.
-    fn recheck(&self, visit: &Visit<'_>) -> Option<Checked<'_>> {
-        let decided = |is_allowed: bool| match is_allowed {
-            true => Checked::admitted(Admitted::default()),
-            false => Checked::refused(Refusal::Forbidden { token: false }),
-        };
-        let token = self.jwt.as_ref().and_then(|jwt| {
-            match jwt.ignoring_expiry().check(visit.request, &self.rules, &mut Tokens::default()) {
-                TokenOutcome::Nothing => None,
-                TokenOutcome::NoKeys => Some(Checked::refused(Refusal::NoKeys)),
-                outcome => Some(decided(matches!(outcome, TokenOutcome::Admitted(_)))),
+    /// Checks the credential that admitted the request. Returns `None` if the listener no longer recognizes it as one.
+    fn recheck(&self, visit: &Visit<'_>, grant: &Grant) -> Option<Checked<'_>> {
+        match grant {
+            Grant::Token(digest) => {
+                token_decision(self.jwt.as_ref()?.recheck(visit.request, digest, &self.rules)?)
             }
-        });
+            Grant::ApiKey => self.api_key(visit),
+            Grant::Password => self.password(visit),
+            Grant::Session(refreshed) => self.session(|login| login.admitted_user(visit, refreshed.as_ref())),
+            Grant::Certificate => self.certificate(visit),
+            Grant::External(settings) => {
+                let service = self.service.as_ref()?;
+                Some(match service.settings == *settings {
+                    true => Checked::admitted(Admitted::known_as(None, grant.clone())),
+                    false => service.query(visit),
+                })
+            }
+        }
+    }
+
+    /// Checks a request that has no usable grant like a new one, in the order of [`Self::identify`]. Returns `None` if it
+    /// has no credentials.
+    fn check_credentials(&self, visit: &Visit<'_>) -> Option<Checked<'_>> {
+        let token =
+            self.jwt.as_ref().map(|jwt| jwt.check(visit.request, &self.rules, &mut Tokens::default()));
         token
+            .and_then(token_decision)
             .or_else(|| self.api_key(visit))
             .or_else(|| self.password(visit))
-            .or_else(|| Some(decided(self.login.as_ref()?.cookie_user(visit)?.is_allowed(&self.rules))))
+            .or_else(|| self.session(|login| login.cookie_user(visit)))
             .or_else(|| self.certificate(visit))
             .or_else(|| Some(self.service.as_ref()?.query(visit)))
     }
+
+    /// Applies the rules to the user that `find` returns.
+    fn session(&self, find: impl FnOnce(&Login) -> Option<User>) -> Option<Checked<'_>> {
+        let login = self.login.as_ref()?;
+        let user = find(login)?;
+        Some(match user.is_allowed(&self.rules) {
+            true => Checked::admitted(login.admit(user)),
+            false => Checked::refused(Refusal::Forbidden { token: false }),
+        })
+    }
+}
+
+fn token_decision<'a>(outcome: TokenOutcome) -> Option<Checked<'a>> {
+    Some(match outcome {
+        TokenOutcome::Nothing => return None,
+        TokenOutcome::NoKeys => Checked::refused(Refusal::NoKeys),
+        TokenOutcome::Bad(_) | TokenOutcome::Forbidden => {
+            Checked::refused(Refusal::Forbidden { token: true })
+        }
+        TokenOutcome::Admitted(client) => Checked::admitted(client),
+    })
 }

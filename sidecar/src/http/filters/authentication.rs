@@ -4,7 +4,7 @@ use std::{cell::Cell, rc::Rc};
 
 use super::{Filters, Passing, Response, Step};
 use crate::http::{
-    auth::{Checked, Decision, Visit},
+    auth::{Checked, Decision, Grant, Visit},
     context::{Origin, Peer},
     message::RequestHead,
     reply::Refusal,
@@ -24,17 +24,30 @@ pub(in crate::http) struct AdmittedRequest<'a> {
     pub(in crate::http) has_user: bool,
 }
 
+/// The result of authorizing a request again.
+pub(in crate::http) enum Reauthorization {
+    /// The request continues under this grant, if it needs one.
+    Allowed(Option<Grant>),
+    Revoked,
+}
+
 impl AdmittedRequest<'_> {
-    /// Returns `true` if the request may continue under these filters.
-    pub(in crate::http) async fn is_allowed_by(self, filters: &Filters) -> bool {
+    /// Decides whether the request, admitted by `grant`, may continue under these filters.
+    pub(in crate::http) async fn reauthorize(
+        self,
+        filters: &Filters,
+        grant: Option<Grant>,
+    ) -> Reauthorization {
         let Self { request, peer, origin, proxied, has_user } = self;
-        let Some(authenticator) = &filters.authenticator else { return true };
         let public = filters.public.as_ref().is_some_and(|public| public.has(request));
         // On a public path too, a backend that was told who the user is may grant more because of that.
-        public && !has_user
-            || authenticator
-                .reauthorize(&Visit { request, peer, origin, proxied, public, waited: false })
-                .await
+        let authenticator = filters.authenticator.as_ref().filter(|_| !public || has_user);
+        let Some(authenticator) = authenticator else { return Reauthorization::Allowed(grant) };
+        let visit = Visit { request, peer, origin, proxied, public, waited: false };
+        match authenticator.reauthorize(&visit, grant.as_ref()).await {
+            None => Reauthorization::Revoked,
+            grant => Reauthorization::Allowed(grant),
+        }
     }
 }
 
@@ -87,5 +100,6 @@ pub(super) fn request<'a>(filters: &'a Filters, passing: &mut Passing<'_>) -> St
     changes.extra.extend_from_slice(client.lines.as_deref().unwrap_or_default());
     changes.response.push_str(client.response.as_deref().unwrap_or_default());
     passing.user = client.name;
+    passing.grant = client.grant;
     Step::Continue
 }

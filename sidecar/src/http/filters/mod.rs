@@ -22,7 +22,7 @@ use arc_swap::ArcSwapOption;
 use crds::config::{HttpListener, Tracing};
 use futures::future::LocalBoxFuture;
 
-pub(super) use self::authentication::AdmittedRequest;
+pub(super) use self::authentication::{AdmittedRequest, Reauthorization};
 use self::{
     access_log::{Access, Spans},
     authentication::PendingDecision,
@@ -32,7 +32,7 @@ use self::{
     trace::Trace,
 };
 use super::{
-    auth::{AccessSnapshot, Authenticator, Keyring, Tokens},
+    auth::{AccessSnapshot, Authenticator, Grant, Keyring, Tokens},
     cache::{Caches, Caching},
     context::{Origin, Peer},
     message::{ProxyClaims, RequestHead},
@@ -99,6 +99,7 @@ pub(super) struct Passing<'a> {
     pub(super) started: Instant,
     /// Who sends it, by the name that authentication has found.
     pub(super) user: Option<Rc<str>>,
+    pub(super) grant: Option<Grant>,
     pending: Option<PendingDecision>,
     /// The trace that it belongs to.
     pub(super) trace: Option<Trace>,
@@ -333,6 +334,7 @@ impl<'a> Passing<'a> {
             changes,
             started,
             user: None,
+            grant: None,
             pending: None,
             trace: None,
             own,

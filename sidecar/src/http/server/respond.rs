@@ -93,6 +93,7 @@ impl Client {
             proxied: passing.is_proxied == Some(true),
             has_user: passing.user.is_some(),
         };
+        let grant = passing.grant;
         let routed = match self.route(worker, &filters, request, passing.user, &changes.extra) {
             Ok(Destination::Backends(routed)) => routed,
             Ok(Destination::Elsewhere(route, response)) => {
@@ -191,7 +192,7 @@ impl Client {
                     }
                 }
             });
-            let mut revocation = RevocationWatch::new(worker, admitted, generation);
+            let mut revocation = RevocationWatch::new(worker, admitted, grant, generation);
             poll_fn(|context| match forwarding.as_mut().poll(context) {
                 Poll::Ready(next) => Poll::Ready(Some(next)),
                 Poll::Pending => revocation.poll(context).map(|()| None),

@@ -35,7 +35,7 @@ const SCRATCHES: usize = 64;
 
 /// Time for a revoked client to finish its requests. After a CA rotation it reconnects with its new certificate, and
 /// none of them fails.
-const REVOCATION_GRACE_PERIOD: Duration = Duration::from_secs(3);
+pub(super) const REVOCATION_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// What new connections begin with, if they begin with TLS.
 pub(super) type Tls = Arc<ArcSwapOption<Server>>;

@@ -18,7 +18,9 @@ use std::{any::Any, rc::Rc, sync::Arc};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 pub(in crate::http) use cache::{Tokens, UsedKeys};
 use crds::config::{ClaimHeader, Jwt, JwtAlgorithm};
-use jsonwebtoken::{Algorithm, Validation, decode, decode_header, errors::ErrorKind};
+use jsonwebtoken::{
+    Algorithm, Validation, dangerous::insecure_decode_claims, decode, decode_header, errors::ErrorKind,
+};
 pub use key_sets::KeySets;
 pub(in crate::http) use stats::DESCRIPTORS;
 
@@ -27,7 +29,7 @@ use self::{
     key_set::{ED25519, KeySet},
     source::Source,
 };
-use super::{Admitted, claims::Claims, rules::Rules};
+use super::{Admitted, Grant, claims::Claims, rules::Rules};
 use crate::{clock::since_epoch, http::message::RequestHead, problem::Problem, watched_file::digest};
 
 const ALL: [JwtAlgorithm; 9] = [
@@ -43,10 +45,12 @@ const ALL: [JwtAlgorithm; 9] = [
 ];
 
 /// Verifies the tokens of one issuer.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct Verifier {
     source: Arc<Source>,
     header: String,
+    issuer: String,
+    audiences: Vec<String>,
     leeway: u64,
     claim_headers: Vec<ClaimHeader>,
     /// By the one algorithm that each is for.
@@ -120,19 +124,52 @@ impl Verifier {
         Ok(Self {
             source: sets.load(&settings.jwks)?,
             header: settings.header.clone(),
+            issuer: settings.issuer.clone(),
+            audiences: settings.audiences.clone(),
             leeway,
             claim_headers: settings.claim_headers.clone(),
             validations: algorithms.iter().map(validation).collect(),
         })
     }
 
-    /// Returns a verifier that also accepts expired tokens.
-    pub(super) fn ignoring_expiry(&self) -> Self {
-        let mut verifier = self.clone();
-        for (_, validation) in &mut verifier.validations {
-            validation.validate_exp = false;
+    /// Checks a token again that was verified when the request began. Returns `None` if the configured header no longer
+    /// holds the token with the digest `verified`.
+    ///
+    /// Issuers routinely remove a key once its tokens have expired, so an expired token needs no key.
+    pub(super) fn recheck(
+        &self,
+        request: &RequestHead,
+        verified: &Rc<[u8; 32]>,
+        rules: &Rules,
+    ) -> Option<TokenOutcome> {
+        let token = token(&self.header, request.fields.get(&self.header)?)
+            .filter(|token| digest(token) == **verified)?;
+        // Verify before reading the clock, or a token that expires in between would be rejected.
+        let outcome = self.check(request, rules, &mut Tokens::default());
+        let claims = Claims::new(insecure_decode_claims(token).ok()?);
+        if now() < claims.expires() {
+            return Some(outcome);
         }
-        verifier
+        if !claims.values("iss").iter().any(|issuer| *issuer == self.issuer) {
+            return Some(TokenOutcome::Bad(BadToken::Issuer));
+        }
+        let audiences = claims.values("aud");
+        let is_for_listener = match self.audiences.is_empty() {
+            true => audiences.is_empty(),
+            false => self.audiences.iter().any(|ours| audiences.iter().any(|theirs| theirs == ours)),
+        };
+        if !is_for_listener {
+            return Some(TokenOutcome::Bad(BadToken::Audience));
+        }
+        Some(self.admit(&claims, **verified, rules).map_or(TokenOutcome::Forbidden, TokenOutcome::Admitted))
+    }
+
+    /// Returns the client of a verified token, or `None` if no rule allows it.
+    fn admit(&self, claims: &Claims, digest: [u8; 32], rules: &Rules) -> Option<Admitted> {
+        rules.allow(claims.subject().as_slice(), Some(claims)).then(|| Admitted {
+            lines: Some(Rc::from(claims.lines(&self.claim_headers))),
+            ..Admitted::known_as(claims.subject(), Grant::Token(Rc::new(digest)))
+        })
     }
 
     /// Returns the key set in use, to detect its replacement.
@@ -155,11 +192,7 @@ impl Verifier {
         }
         match self.read(token, &keys) {
             Ok(claims) => {
-                let allowed = rules.allow(&claims.subject().into_iter().collect::<Vec<_>>(), Some(&claims));
-                let client = allowed.then(|| Admitted {
-                    lines: Some(Rc::from(claims.lines(&self.claim_headers))),
-                    ..Admitted::known_as(claims.subject())
-                });
+                let client = self.admit(&claims, digest, rules);
                 let until = claims.expires().saturating_add(self.leeway);
                 tokens.insert(digest, VerifiedToken { until, client: client.clone() });
                 client.map_or(TokenOutcome::Forbidden, TokenOutcome::Admitted)

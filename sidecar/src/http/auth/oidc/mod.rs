@@ -23,7 +23,7 @@ pub(super) mod fuzzing;
 #[cfg(test)]
 mod tests;
 
-use std::{any::Any, sync::Arc};
+use std::{any::Any, rc::Rc, sync::Arc};
 
 use crds::config::Oidc;
 use futures::{
@@ -91,6 +91,8 @@ pub(super) struct User {
     session: Session,
     /// Lines for the browser, whose session is another one from now on.
     cookies: Option<String>,
+    /// The sealed session, if a refresh has replaced the one in the request's cookie.
+    refreshed: Option<Rc<str>>,
 }
 
 impl Logins {
@@ -187,7 +189,7 @@ impl Login {
             }
             let user = |session: Session| {
                 let cookies = renewed.as_deref().and_then(|sealed| set(&session, sealed));
-                Found::User(User { session, cookies })
+                Found::User(User { session, cookies, refreshed: renewed.as_deref().map(Rc::from) })
             };
             match self.terms.standing(&session, now()) {
                 Standing::Good => return user(session),
@@ -206,7 +208,11 @@ impl Login {
                 Some(Renewed::Session(sealed)) if renewal.is_recent() => {
                     let Some(session) = self.open(sealed.as_bytes()) else { return user(session) };
                     let cookies = set(&session, sealed);
-                    return Found::User(User { session, cookies });
+                    return Found::User(User {
+                        session,
+                        cookies,
+                        refreshed: Some(Rc::from(sealed.as_str())),
+                    });
                 }
                 Some(Renewed::Session(sealed)) => renewed = Some(sealed.clone()),
             }
@@ -216,10 +222,19 @@ impl Login {
         self.find(visit)
     }
 
-    /// Returns the user in the request's cookie, without checking the session's age or refreshing it.
+    /// Returns the user of a session that has admitted the request, whatever its age, if it can still be opened.
+    pub(super) fn admitted_user(&self, visit: &Visit<'_>, refreshed: Option<&Rc<str>>) -> Option<User> {
+        let session = match refreshed {
+            Some(sealed) => self.open(sealed.as_bytes())?,
+            None => self.open(&self.jar(visit).session(visit.request)?)?,
+        };
+        Some(User { session, cookies: None, refreshed: refreshed.cloned() })
+    }
+
+    /// Returns the user in the request's cookie unless the session has expired. Never refreshes it.
     pub(super) fn cookie_user(&self, visit: &Visit<'_>) -> Option<User> {
-        let session = self.open(&self.jar(visit).session(visit.request)?)?;
-        Some(User { session, cookies: None })
+        let user = self.admitted_user(visit, None)?;
+        (self.terms.standing(&user.session, now()) != Standing::Over).then_some(user)
     }
 
     /// Returns the cookie secrets in use, to detect their replacement.

@@ -12,7 +12,7 @@ use super::{
     start::{CALLBACK, Returned},
 };
 use crate::http::{
-    auth::{Admitted, Checked, Visit, claims::Claims, rules::Rules, split_list},
+    auth::{Admitted, Checked, Grant, Visit, claims::Claims, rules::Rules, split_list},
     message::RequestHead,
     reply::{OwnResponse, Refusal, TEXT},
 };
@@ -220,7 +220,7 @@ impl Login {
             lines: Some(Rc::from(self.terms.lines(&user.session))),
             without: self.terms.id_token.then_some("authorization"),
             response: user.cookies.as_deref().map(Rc::from),
-            ..Admitted::known_as(Some(user.session.subject()))
+            ..Admitted::known_as(Some(user.session.subject()), Grant::Session(user.refreshed))
         }
     }
 }

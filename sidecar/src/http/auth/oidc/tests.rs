@@ -147,7 +147,7 @@ impl Tester {
             found => found,
         };
         match found {
-            Found::User(User { session, cookies }) => {
+            Found::User(User { session, cookies, .. }) => {
                 let set = cookies.map(|lines| {
                     let value = lines.strip_prefix("Set-Cookie: _oauth2_proxy=").unwrap();
                     let age: u64 =

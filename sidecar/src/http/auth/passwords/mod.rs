@@ -13,7 +13,7 @@ use ring::{hmac, rand::SystemRandom};
 use tokio::{runtime::Handle, sync::Semaphore, time::timeout};
 
 pub(super) use self::file::Passwords;
-use super::{Admitted, Checked, Decision, Visit};
+use super::{Admitted, Checked, Decision, Grant, Visit};
 use crate::{
     http::reply::Refusal,
     problem::{Problem, REPORT},
@@ -112,7 +112,7 @@ impl Verifier {
         Some(match self.known(&passwords, &digest) {
             Some(true) => Ok(Admitted {
                 lines: Some(Rc::from(format!("{HEADER}: {}\r\n", credentials.name).into_bytes())),
-                ..Admitted::known_as(Some(&credentials.name))
+                ..Admitted::known_as(Some(&credentials.name), Grant::Password)
             }),
             Some(false) => Err(Checked::refused(Refusal::Unauthorized {
                 wanted: "a name and its password".to_owned(),
