@@ -70,7 +70,6 @@ pub(super) async fn relay(
     client.responding(true);
     let received = receive(client, upload, &mut download, &mut exchange).await;
     exchange.count(upload, download.received());
-    client.context.moved(upload.bytes(), download.received());
     if exchange.is_grpc_call() {
         let status = grpc_end::status(&received, response, &download);
         exchange.end_call(status);
@@ -196,7 +195,6 @@ async fn resume(
         let mut rest = rest.copied(copy.take());
         let ended = receive(client, upload, &mut rest, &mut exchange).await;
         exchange.count(upload, rest.received());
-        client.context.moved(upload.bytes(), rest.received());
         match ended {
             Ok(()) => return Some((exchange, rest)),
             Err(
@@ -237,6 +235,19 @@ async fn leave_out(client: &mut Client, exchange: &mut Exchange, mut count: u64)
     .await
 }
 
+/// Records the sizes of both bodies when it is dropped, so that a request that is cut off has them too.
+struct Transfer<'a> {
+    client: &'a mut Client,
+    upload: &'a mut Upload,
+    download: &'a mut Pump,
+}
+
+impl Drop for Transfer<'_> {
+    fn drop(&mut self) {
+        self.client.context.moved(self.upload.bytes(), self.download.received());
+    }
+}
+
 /// Moves both bodies until the response has been received to its end.
 async fn receive(
     client: &mut Client,
@@ -244,9 +255,11 @@ async fn receive(
     download: &mut Pump,
     exchange: &mut Exchange,
 ) -> Result<(), PumpError> {
+    let mut transfer = Transfer { client, upload, download };
     let mut progress = None;
     let gone = || Poll::Ready(Err(PumpError::Sink(io::ErrorKind::ConnectionReset.into())));
     poll_fn(|context| {
+        let Transfer { client, upload, download } = &mut transfer;
         let mut too_large = None;
         if !upload.is_complete()
             && !upload.is_gated()

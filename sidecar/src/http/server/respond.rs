@@ -201,7 +201,7 @@ impl Client {
         };
         let next = match next {
             Some(next) => next,
-            None => Box::pin(self.revoke(worker, request)).await,
+            None => Box::pin(self.revoke(worker, request, upload.bytes())).await,
         };
         if let Some(status) = self.context.effective_status() {
             routed.responded(status);
@@ -238,10 +238,11 @@ impl Client {
     }
 
     /// Ends a request in progress whose client is no longer allowed.
-    async fn revoke(&mut self, worker: &HttpWorker, request: &RequestHead) -> Next {
+    async fn revoke(&mut self, worker: &HttpWorker, request: &RequestHead, received: u64) -> Next {
         tracing::debug!(listener = %worker.listener(), "ending a request of a client that is no longer allowed");
         self.context.caused_by("Revoked");
         if self.context.status.get().is_none() {
+            self.context.moved(received, 0);
             return self.refuse(worker, request, &Refusal::Forbidden { token: false }, true).await;
         }
         self.context.grpc_status.set(request.is_grpc_call.then_some(GrpcStatus::CANCELLED));

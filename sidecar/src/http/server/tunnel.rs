@@ -4,6 +4,7 @@ use std::{
     future::poll_fn,
     io,
     pin::Pin,
+    rc::Rc,
     task::{Context, Poll, ready},
 };
 
@@ -11,6 +12,7 @@ use tokio::io::AsyncWrite;
 
 use super::goodbye::Next;
 use crate::http::{
+    context::RequestContext,
     message::Framing,
     stream::{BufferedStream, Pump, PumpError},
     upstream::{Client, Exchange},
@@ -21,6 +23,13 @@ use crate::http::{
 struct Open {
     exchange: Exchange,
     ended: bool,
+}
+
+/// Both directions. Records their byte counts when it is dropped, so that a tunnel that is cut off has them too.
+struct Directions {
+    up: Direction,
+    down: Direction,
+    context: Rc<RequestContext>,
 }
 
 /// One direction.
@@ -36,7 +45,12 @@ pub(super) async fn tunnel(client: &mut Client, exchange: Exchange) -> Next {
     client.responding(true);
     let mut open = Open { exchange, ended: false };
     let backend = &mut open.exchange.connection.stream;
-    let (mut up, mut down) = (Direction::new(&client.stream), Direction::new(backend));
+    let mut directions = Directions {
+        up: Direction::new(&client.stream),
+        down: Direction::new(backend),
+        context: Rc::clone(&client.context),
+    };
+    let Directions { up, down, .. } = &mut directions;
     let mut broken = None;
     let ended = poll_fn(|context| {
         let polled =
@@ -55,7 +69,7 @@ pub(super) async fn tunnel(client: &mut Client, exchange: Exchange) -> Next {
         }
     });
     let ended = ended.await;
-    client.context.moved(up.pump.moved(), down.pump.moved());
+    drop(directions);
     let Err(error) = ended else {
         open.ended = true;
         client.responding(false);
@@ -71,6 +85,12 @@ impl Drop for Open {
         if !self.ended {
             self.exchange.connection.stream.transport.end_with_reset();
         }
+    }
+}
+
+impl Drop for Directions {
+    fn drop(&mut self) {
+        self.context.moved(self.up.pump.moved(), self.down.pump.moved());
     }
 }
 
