@@ -273,7 +273,14 @@ async fn a_listener_that_takes_an_address_over_gets_new_clients_only() {
     let (listener, _workers) = sidecar.into_parts();
     let drained = tokio::spawn(listener.drain(Duration::from_secs(60)));
     // Each thread of the closing one releases the address for itself: with so many clients, some would still come to any that has not.
-    let is_new = async || next.client().await.insist("").await.0 == "after ";
+    // A client of the old listener keeps its port: a new client with the same port would continue its session.
+    let old_clients = std::cell::RefCell::new(Vec::new());
+    let is_new = async || {
+        let client = next.client().await;
+        let is_new = client.insist("").await.0 == "after ";
+        old_clients.borrow_mut().extend((!is_new).then_some(client));
+        is_new
+    };
     let released = async { while !join_all((0..40).map(|_| is_new())).await.into_iter().all(|new| new) {} };
     in_time("the new one", released).await;
     for _ in 0..20 {
