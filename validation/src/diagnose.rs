@@ -31,10 +31,10 @@ pub(super) fn undecodable(schema: &Value, text: &str, value: &Value, admin: Sock
     let files = value.get("files").and_then(|files| Files::deserialize(files).ok());
     problems.extend(files.iter().flat_map(file_items::check));
     problems.extend(files.iter().flat_map(file_items::check_templates));
-    let mut rejected = wrong(text, problems, Shape::of(schema, text, value));
+    let mut rejected = wrong(text, problems, Shape::compare(schema, text, value));
     if rejected.problems.is_empty() {
         let mut problems = vec![undecoded(value)];
-        Lines::of(text).place(&mut problems);
+        Lines::parse(text).place(&mut problems);
         rejected.problems = problems;
     }
     rejected
@@ -51,7 +51,7 @@ pub(super) fn wrong(text: &str, mut problems: Vec<Problem>, shape: Shape) -> Rej
     let Shape { problems: misshapen, unknown: mut warnings, unguarded } = shape;
     problems.extend(misshapen);
     warnings.extend(unguarded);
-    let lines = Lines::of(text);
+    let lines = Lines::parse(text);
     problems.extend(lines.duplicate_key().cloned());
     lines.place(&mut problems);
     lines.place(&mut warnings);

@@ -37,7 +37,7 @@ struct Position {
 }
 
 impl Lines {
-    pub fn of(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         let mut reader = Reader::default();
         for event in Parser::new_from_str_with_options(text, options! { emit_comments: false }) {
             let Ok((event, place)) = event else { break };
@@ -206,14 +206,15 @@ mod tests {
 
     #[test]
     fn what_the_configuration_may_be_written_in_has_lines() {
-        let lines = Lines::of("http: [set: [port: \"1\"]]\nport:\t8080\ntcp: {\n  \"list\": []\n}\nudp: 1\n");
+        let lines =
+            Lines::parse("http: [set: [port: \"1\"]]\nport:\t8080\ntcp: {\n  \"list\": []\n}\nudp: 1\n");
         assert_eq!(["port", "tcp.list", "udp"].map(|path| lines.line(path)), [Some(2), Some(4), Some(6)]);
     }
 
     #[test]
     fn a_field_has_the_line_that_it_is_written_in_wherever_it_comes_from() {
         let text = "x-a: &a\n  tls: {}\nx-b: &b\n  <<: *a\n  name: b\nhttp:\n- <<: [*b]\n  port: 1\n- *a\n- port: 2\n";
-        let lines = Lines::of(text);
+        let lines = Lines::parse(text);
         for (path, line) in [
             ("", None),
             ("udp", None),
@@ -230,7 +231,7 @@ mod tests {
             assert_eq!(lines.line(path), line, "{path}");
         }
         assert_eq!([lines.shares("x-a"), lines.shares("x-b"), lines.shares("http")], [true, true, false]);
-        assert!(Lines::of("a: &a {<<: *a}").line("a.b").is_some(), "a mapping that merges itself");
-        assert!(Lines::of("? [a]\n: b").line("a").is_none());
+        assert!(Lines::parse("a: &a {<<: *a}").line("a.b").is_some(), "a mapping that merges itself");
+        assert!(Lines::parse("? [a]\n: b").line("a").is_none());
     }
 }

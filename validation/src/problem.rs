@@ -1,4 +1,4 @@
-//! What is wrong with settings, or with a file that they name: where, why, and what to do about it.
+//! An error in a setting or in a file that it names, with its location, cause and remedy.
 
 use std::{error::Error, fmt};
 
@@ -10,7 +10,7 @@ pub struct Problem {
     /// The field, as in `http[0].sites[1].backends[0]`; empty for all that was read.
     pub path: String,
     pub message: String,
-    /// What to do about it.
+    /// The action that fixes the error.
     pub remedy: String,
 }
 
@@ -25,7 +25,7 @@ impl Problem {
         Self::at("", message, remedy)
     }
 
-    /// The same with its field below this one.
+    /// Prefixes the problem's field with `path`.
     #[must_use]
     pub fn below(mut self, path: &str) -> Self {
         let separator = if path.is_empty() || self.path.is_empty() { "" } else { "." };

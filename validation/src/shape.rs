@@ -43,7 +43,7 @@ struct Comparison<'a> {
 
 impl Shape {
     /// `text` is what the value was read from.
-    pub(super) fn of(root: &Value, text: &str, value: &Value) -> Self {
+    pub(super) fn compare(root: &Value, text: &str, value: &Value) -> Self {
         let by_hand = value.get("policy").is_none_or(Value::is_null);
         let mut comparison = Comparison { root, text, by_hand, found: Self::default() };
         comparison.compare(root, value, "");
@@ -99,7 +99,7 @@ impl Comparison<'_> {
         let remedy = unknown::remedy(key, known);
         let is_of_file = path == key;
         if self.by_hand {
-            if is_of_file && (key.starts_with(OWN_FIELD) || Lines::of(self.text).shares(key)) {
+            if is_of_file && (key.starts_with(OWN_FIELD) || Lines::parse(self.text).shares(key)) {
                 return;
             }
             if !is_of_file || unknown::is_misspelt(key, known) {

@@ -89,7 +89,7 @@ fn depth_fault(line: usize) -> TemplateFault {
     }
 }
 
-/// What is certain about an expression, for all values of the template.
+/// The statically known type or value of an expression, whatever the template's values are.
 #[derive(Debug, Clone)]
 enum Fact {
     Unknown,

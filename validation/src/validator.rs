@@ -38,8 +38,8 @@ impl Validator {
         Self { schema: crds::generate::config_schema(), admin, tolerates_template_errors: false }
     }
 
-    /// Reports errors in templates as warnings. Earlier releases accepted and stored such configurations, and
-    /// a sidecar must still start with them.
+    /// Reports errors in templates as warnings, because a sidecar must start with a stored configuration that has
+    /// them.
     #[must_use]
     pub fn tolerating_template_errors(self) -> Self {
         Self { tolerates_template_errors: true, ..self }
@@ -70,7 +70,7 @@ impl Validator {
                 "apply it with kubectl, or keep only what its spec holds, with addresses or names in place of Services",
             );
             let mut problems = vec![problem];
-            Lines::of(text).place(&mut problems);
+            Lines::parse(text).place(&mut problems);
             return Err(rejected(problems));
         }
         let Ok(config) = SidecarConfig::deserialize(&value) else {
@@ -85,7 +85,7 @@ impl Validator {
         if !self.tolerates_template_errors {
             problems.append(&mut template_errors);
         }
-        let shape = shape::Shape::of(schema, text, &value);
+        let shape = shape::Shape::compare(schema, text, &value);
         if !problems.is_empty() || !shape.problems.is_empty() {
             return Err(diagnose::wrong(text, problems, shape));
         }
@@ -102,7 +102,7 @@ impl Validator {
             ));
         }
         if !warnings.is_empty() {
-            Lines::of(text).place(&mut warnings);
+            Lines::parse(text).place(&mut warnings);
         }
         Ok(Validated { config, warnings, unguarded: shape.unguarded })
     }

@@ -23,7 +23,7 @@ const SERVICES: [&str; 14] = [
     "vpc-lattice-svcs",
 ];
 
-/// The same values are in `sigv4_oracle.py`.
+/// These credentials must match the ones in `sigv4_oracle.py`.
 const CREDENTIALS: [(&str, &str); 4] = [
     ("AWS_ACCESS_KEY_ID", "AKIDEXAMPLE"),
     ("AWS_SECRET_ACCESS_KEY", "secret"),

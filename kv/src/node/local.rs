@@ -104,7 +104,7 @@ impl Node {
         self.put_for(now, key, value, condition, None)
     }
 
-    /// The same for a value that all nodes delete after this time, unless it is written again. Writing the
+    /// Writes a value that all nodes delete after this time, unless it is written again. Writing the
     /// current bytes with a time to live is a renewal: it moves the deadline and wakes no watcher.
     pub fn put_for(
         &mut self,

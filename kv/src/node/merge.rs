@@ -40,7 +40,7 @@ impl Node {
             _ => known,
         };
         if known {
-            // A peer of an earlier release passes values on without their time to live or their origin.
+            // A peer that runs an older release forwards values without their TTL or origin.
             if let Some(id) = current.filter(|id| self.store.entry(*id).version == version)
                 && let Some(ttl) = item.ttl
             {

@@ -128,7 +128,7 @@ pub(super) struct Header {
     watermark: LowWatermark,
     /// The node had no peers, and its keys are private but for those that are said to be shared. `None`: an earlier release wrote it.
     has_private: Option<bool>,
-    /// The time spans whose writes the snapshot has seen. Earlier releases did not write them.
+    /// The time spans whose writes the snapshot has seen. Empty if the header has none.
     covered: Vec<Range<u64>>,
 }
 
@@ -146,7 +146,7 @@ impl<'a> SnapshotEntry<'a> {
     fn new(mut item: Item<'a>, now: Now, saved_at: Option<u64>) -> Self {
         let mut has_expired = false;
         if let Some(ttl) = item.ttl {
-            // Earlier releases saved only the total, which counts from the write.
+            // If the snapshot has no remaining time, the total TTL counts from the write.
             let (remaining, since) =
                 ttl.remaining.zip(saved_at).unwrap_or((ttl.total, item.stamp.milliseconds()));
             #[cfg(test)]
@@ -313,8 +313,8 @@ mod tests {
     use super::*;
     use crate::Condition;
 
-    /// As earlier releases wrote it: with a header that ends after the low watermark.
-    fn of_an_earlier_release(snapshot: &[u8]) -> Vec<u8> {
+    /// Rewrites a snapshot with the short header, which ends after the low watermark.
+    fn with_short_header(snapshot: &[u8]) -> Vec<u8> {
         let (start, rest) = snapshot.split_at(MAGIC.len() + 2);
         let length = u32::from_le_bytes(rest[..4].try_into().unwrap()) as usize;
         let (header, blocks) = rest[12..].split_at(length);
@@ -343,7 +343,7 @@ mod tests {
         let (mut snapshot, mut bytes) = (node.begin_snapshot(now), Vec::new());
         while !node.write_snapshot(&mut snapshot, &mut bytes).unwrap() {}
 
-        let mut node = Node::restore(settings(2), now, &*of_an_earlier_release(&bytes)).unwrap();
+        let mut node = Node::restore(settings(2), now, &*with_short_header(&bytes)).unwrap();
         assert_eq!(node.status(now).tombstones, 500, "they stay until it is known that there are no peers");
         node.stay_alone(now);
         node.tick(now);

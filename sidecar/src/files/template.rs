@@ -59,7 +59,7 @@ impl io::Write for LimitedOutput {
     }
 }
 
-/// What a template makes of its values now, and after each change. Output is cut off one byte beyond
+/// Renders a template now and after each change of its values. Output is cut off one byte beyond
 /// `max_size`, so that the size check rejects it.
 pub(super) fn contents(
     template: &Template<ValueFile>,

@@ -51,7 +51,7 @@ pub async fn check(text: &str, config: &Checked, online: bool) -> Vec<Problem> {
         }
     }
     if !problems.is_empty() {
-        Lines::of(text).place(&mut problems);
+        Lines::parse(text).place(&mut problems);
     }
     problems
 }

@@ -17,7 +17,7 @@ pub async fn check(text: &str, config: &Checked) -> Vec<Problem> {
         Some(async move { probe(settings).await.err().map(|problem| problem.below(&path)) })
     });
     let mut problems: Vec<Problem> = join_all(asked).await.into_iter().flatten().collect();
-    Lines::of(text).place(&mut problems);
+    Lines::parse(text).place(&mut problems);
     problems
 }
 

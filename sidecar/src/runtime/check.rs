@@ -63,7 +63,7 @@ pub fn files(text: &str, config: &Checked) -> io::Result<Vec<Problem>> {
         note(&mut problems, "awsCredentials", credentials::check(settings));
     }
     if !problems.is_empty() {
-        FileLines::of(text).place(&mut problems);
+        FileLines::parse(text).place(&mut problems);
     }
     Ok(problems)
 }

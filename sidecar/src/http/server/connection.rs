@@ -57,7 +57,7 @@ pub(super) async fn serve(worker: Rc<HttpWorker>, accepted: Accepted) {
     }
 }
 
-/// What comes before the first request: the PROXY protocol, then TLS. Returns the client too.
+/// Reads the PROXY protocol header and completes the TLS handshake, if the listener has them.
 async fn open(worker: &HttpWorker, accepted: Accepted) -> Result<Opened, (Option<Handshake>, io::Error)> {
     let (mut socket, slot) = accepted.register().map_err(|error| (None, error))?;
     let mut address = socket.peer_address();
