@@ -177,6 +177,27 @@ async fn what_a_server_may_have_acted_on_no_other_one_hears() {
 }
 
 #[tokio::test]
+async fn backend_change_grants_no_extra_tries() {
+    let heard = Arc::<AtomicUsize>::default();
+    let servers = [leaving(&heard).await, leaving(&heard).await, leaving(&heard).await];
+    let addresses = servers.each_ref().map(|(address, _)| *address);
+    let fields = |addresses: &[SocketAddr]| {
+        let mut fields = routes(&[("a.example.com", addresses)]);
+        fields["connectTries"] = json!(2);
+        fields
+    };
+    let sidecar = Sidecar::start(fields(&addresses[..2]), &[]).await;
+    let mut stream = sidecar.connect().await;
+    stream.write_all(&hello("a.example.com", 1)).await.unwrap();
+    until("both tries have failed", || heard.load(Ordering::Relaxed) >= 2).await;
+    // Lets the sidecar notice the second failure. A client that it kept waiting would be woken by the change.
+    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    sidecar.update(fields(&addresses));
+    assert!(in_time("the end", stream.read_u8()).await.is_err());
+    assert_eq!(heard.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test]
 async fn other_routes_serve_new_clients_and_end_no_connection() {
     let (a, b) = (Backend::start(b'a').await, Backend::start(b'b').await);
     let sidecar = Sidecar::start(routes(&[("a.example.com", &[a.address])]), &[]).await;

@@ -57,12 +57,9 @@ pub(super) struct ConnectRace<'a, 'b> {
 #[derive(Default)]
 pub(super) struct TriedBackends {
     backends: Vec<Arc<Backend<Counters>>>,
-    /// Tries since the last new start.
     tries: u32,
     /// Tries that found no server. They do not count against `connectTries`.
     absent: u32,
-    /// Tries before the last new start.
-    before: u32,
 }
 
 impl TriedBackends {
@@ -72,7 +69,7 @@ impl TriedBackends {
 
     /// All tries.
     pub(super) fn count(&self) -> u32 {
-        self.before + self.tries
+        self.tries
     }
 }
 
@@ -97,13 +94,13 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         Self { worker, settings, ends, before, passed, preface: preface.unwrap_or_default(), for_tls, tried }
     }
 
-    /// Connects to a backend. Where none can be connected to, this waits a moment for one to come back.
+    /// Connects to a backend. If none is reachable and tries are left, waits briefly for one to recover.
     pub(super) async fn connect(
         &mut self,
         client: &mut WaitingClient<'_>,
     ) -> Result<BackendConnection<'a>, Cause> {
         let result = self.race(client).await;
-        if !matches!(result, Err(Cause::NoBackend | Cause::Connect)) {
+        if !matches!(result, Err(Cause::NoBackend | Cause::Connect)) || self.tries_left() == 0 {
             return result;
         }
         let is_back = tokio::select! {
@@ -114,15 +111,20 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         if !is_back {
             return result;
         }
-        *self.tried = TriedBackends { before: self.tried.count(), ..TriedBackends::default() };
+        // Every backend may be tried again, but used tries stay used: any change of the backends ends the wait.
+        self.tried.backends.clear();
         self.race(client).await
+    }
+
+    fn tries_left(&self) -> u32 {
+        self.settings.tries.saturating_sub(self.tried.tries - self.tried.absent)
     }
 
     async fn race(&mut self, client: &mut WaitingClient<'_>) -> Result<BackendConnection<'a>, Cause> {
         let mut tries = FuturesUnordered::new();
-        let mut left = self.settings.tries.saturating_sub(self.tried.tries - self.tried.absent);
+        let mut left = self.tries_left();
         // One that was tried before has left at once.
-        let mut why = if self.tried.tries == 0 { Cause::NoBackend } else { Cause::Connect };
+        let mut why = if self.tried.backends.is_empty() { Cause::NoBackend } else { Cause::Connect };
         loop {
             if left > 0 {
                 match self.pick(client, tries.is_empty()).await {
