@@ -11,7 +11,7 @@ use kube::{
     },
 };
 use serde::de::DeserializeOwned;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::{cache::slim, watched::Index};
 use crate::{errors::in_words, watches::Pauses};
@@ -106,7 +106,8 @@ where
                             watch.goes_on();
                         }
                     }
-                    Some(Err(error)) if streams(&config) && is_refused(&error) => {
+                    Some(Err(error)) if streams(&config) && is_streaming_unsupported(&error) => {
+                        debug!(resource = %K::plural(&()), error = in_words(&error), "falling back to paginated lists");
                         config.initial_list_strategy = InitialListStrategy::ListWatch;
                         break;
                     }
@@ -155,7 +156,16 @@ fn withheld(error: &watcher::Error) -> Option<Withheld> {
     }
 }
 
-/// Whether the API server does not know lists that come as a watch, as those before 1.34 by default.
-fn is_refused(error: &watcher::Error) -> bool {
-    matches!(error, watcher::Error::WatchStartFailed(kube::Error::Api(status)) if status.is_invalid() || status.code == 400)
+/// Returns `true` if the API server cannot send a list as a watch stream.
+fn is_streaming_unsupported(error: &watcher::Error) -> bool {
+    match error {
+        // The feature is off, which is the default before Kubernetes 1.34.
+        watcher::Error::WatchStartFailed(kube::Error::Api(status)) => {
+            status.is_invalid() || status.code == 400
+        }
+        // The feature is on, but the storage lacks progress notifications: etcd before 3.4.31 or 3.5.13, or a substitute
+        // for etcd. The API server reports this as an internal error event. Plain lists work in any case.
+        watcher::Error::WatchError(status) => status.code == 500,
+        _ => false,
+    }
 }
