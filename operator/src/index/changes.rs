@@ -164,6 +164,8 @@ impl Index {
     /// Everything again, for a controller that begins to lead.
     pub fn everything_changed(&self) {
         self.work.add(self.policies_where(|_| true));
+        // A cluster policy's status has its own key, which nothing else queues while the policy has no pods.
+        self.work.add(self.all_cluster_policies(""));
         self.work.poll(self.policies_where(|_| true));
         self.work.sweep(true);
         self.work.routes(true);
@@ -194,12 +196,23 @@ mod tests {
 
     use super::*;
     use crate::index::{
+        Guarded,
         facts::{CpuQuotaFact, LimitRangeFact},
         testing,
     };
 
     fn concerned(index: &Index) -> Vec<String> {
         index.work.take_now().policies.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn new_leader_reconciles_unused_cluster_policy() {
+        let index = Index::default();
+        let policy = "{apiVersion: sidecar.io/v1alpha1, kind: ClusterSidecarPolicy, metadata: {name: mesh}, spec: {kv: {}}}";
+        let policy = Guarded(Ok(serde_yaml::from_str(policy).unwrap()));
+        index.cluster_policies.set(Key::new("", "mesh"), ClusterPolicyFact::parse(policy));
+        index.everything_changed();
+        assert_eq!(concerned(&index), ["cluster/mesh"]);
     }
 
     #[test]
