@@ -25,7 +25,10 @@ use kube::{
     runtime::wait::{await_condition, conditions},
 };
 
-use crate::child::{dying_with_parent, free_port, launch, path_from};
+use crate::{
+    child::{dying_with_parent, launch, path_from},
+    free_port,
+};
 
 const START: Duration = Duration::from_secs(60);
 const TOKEN: &str = "test-administrator";

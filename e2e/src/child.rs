@@ -5,14 +5,9 @@
 use std::{
     fs::File,
     io,
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
-    sync::{
-        LazyLock,
-        atomic::{AtomicU32, Ordering},
-        mpsc,
-    },
+    sync::{LazyLock, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -123,19 +118,6 @@ pub(crate) fn launch(mut command: Command, log: &Path) -> Result<Child> {
     let (sender, outcome) = mpsc::channel();
     LAUNCHER.send((command, sender))?;
     outcome.recv()?.context("setpriv (package util-linux) could not start it")
-}
-
-/// A port that is free now, and another one each time, below those that the kernel gives to clients: none of them can take it
-/// before it is used.
-pub fn free_port() -> u16 {
-    static TAKEN: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let next = std::process::id().wrapping_mul(97).wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed));
-        let port = 20_000 + (next % 12_000) as u16;
-        if TcpListener::bind(("0.0.0.0", port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 /// Runs a program that has to succeed within a minute, and gives what it prints.

@@ -15,7 +15,8 @@ use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
 use crate::{
-    child::{Process, free_port},
+    child::Process,
+    free_port,
     waiting::{DEADLINE, retry},
 };
 

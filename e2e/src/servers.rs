@@ -13,8 +13,8 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 use crate::{
-    child::{dying_with_parent, free_port, launch, path_from},
-    get,
+    child::{dying_with_parent, launch, path_from},
+    free_port, get,
     waiting::retry_within,
 };
 

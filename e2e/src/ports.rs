@@ -1,0 +1,84 @@
+//! Ports for tests, unique across all test programs that run on the machine.
+
+#![allow(clippy::expect_used, reason = "a test fails by panicking")]
+
+use std::{
+    net::Ipv4Addr,
+    ops::Range,
+    os::{
+        linux::net::SocketAddrExt,
+        unix::net::{SocketAddr, UnixDatagram},
+    },
+    sync::Mutex,
+};
+
+use tokio::net::TcpSocket;
+
+/// Below the ephemeral range, so the kernel never assigns one of them to a client.
+const PORTS: Range<u16> = 20_000..32_000;
+/// Ports are reserved in blocks, because each reservation holds a descriptor.
+const BLOCK_SIZE: u16 = 50;
+
+struct Reservations {
+    unused: Range<u16>,
+    /// One abstract Unix socket for each block. The kernel releases them when the program exits.
+    locks: Vec<UnixDatagram>,
+}
+
+impl Reservations {
+    const fn new() -> Self {
+        Self { unused: 0..0, locks: Vec::new() }
+    }
+
+    fn next_port(&mut self) -> u16 {
+        loop {
+            match self.unused.next() {
+                Some(port) if is_free(port) => return port,
+                Some(_) => {}
+                None => self.reserve_block(),
+            }
+        }
+    }
+
+    fn reserve_block(&mut self) {
+        let lock = |first: u16| {
+            let name = SocketAddr::from_abstract_name(format!("sidecar-test-ports-{first}")).ok()?;
+            Some((first, UnixDatagram::bind_addr(&name).ok()?))
+        };
+        let mut blocks: Vec<u16> = PORTS.step_by(BLOCK_SIZE.into()).collect();
+        // Consecutive programs start at different blocks, and so avoid each other's sockets in TIME_WAIT.
+        let start = std::process::id() as usize % blocks.len();
+        blocks.rotate_left(start);
+        let (first, lock) = blocks.into_iter().find_map(lock).expect("all test ports are reserved");
+        self.unused = first..first + BLOCK_SIZE;
+        self.locks.push(lock);
+    }
+}
+
+fn is_free(port: u16) -> bool {
+    // Binds without listening. A child that another thread forks now holds the socket until its exec, and a listening
+    // socket would accept connections and block the next bind.
+    TcpSocket::new_v4().is_ok_and(|socket| {
+        socket.set_reuseaddr(true).is_ok() && socket.bind((Ipv4Addr::UNSPECIFIED, port).into()).is_ok()
+    })
+}
+
+/// Returns a port that is free, and that no other test receives while this program runs.
+pub fn free_port() -> u16 {
+    static RESERVATIONS: Mutex<Reservations> = Mutex::new(Reservations::new());
+    RESERVATIONS.lock().expect("an earlier reservation panicked").next_port()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn programs_never_share_ports() {
+        let mut programs = [Reservations::new(), Reservations::new()];
+        let ports: BTreeSet<u16> = (0..300).map(|index| programs[index % 2].next_port()).collect();
+        assert_eq!(ports.len(), 300);
+    }
+}
