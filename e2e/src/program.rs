@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use crate::{
     child::Process,
-    free_port,
+    free_port, metric_sum,
     waiting::{DEADLINE, retry},
 };
 
@@ -148,11 +148,10 @@ impl Sidecar {
         retry("the sidecar is ready", || get(self.admin, "/ready").filter(|(status, _)| *status == 200));
     }
 
-    /// The sum of all series of its metrics whose line begins with this text.
+    /// Returns the [`metric_sum`] of the current metrics.
     pub fn metric(&self, series: &str) -> f64 {
         let (_, page) = get(self.admin, "/metrics").unwrap();
-        let values = page.lines().filter(|line| line.starts_with(series));
-        values.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+        metric_sum(&page, series)
     }
 
     pub fn log(&self) -> String {

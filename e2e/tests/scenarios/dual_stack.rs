@@ -61,8 +61,7 @@ async fn reached(ns: &Namespace, arguments: &[&str]) -> Result<String> {
 /// Sums up a metric of a pod's sidecar.
 async fn metric(ns: &Namespace, pod: &str, series: &str) -> Result<f64> {
     let (_, page) = ns.http_get(pod, ADMIN_PORT, "/metrics").await?;
-    let lines = page.lines().filter(|line| line.starts_with(series));
-    Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
+    Ok(e2e::metric_sum(&page, series))
 }
 
 /// All of three backends respond to about a third of the requests, and none counts twice.

@@ -181,7 +181,7 @@ async fn the_total_time_ends_what_is_still_moving_and_its_retries() {
     let sidecar = with(json!({"total": "300ms"}), &[&dripping]).await;
     sidecar.client().await.receive_broken("/").await;
     assert_eq!(dripping.requests().len(), 1, "nothing is resumed when the time is over");
-    assert_eq!(sidecar.metric("sidecar_http_backend_ejections_total").unwrap_or(0.0), 0.0);
+    assert_eq!(sidecar.sum("sidecar_http_backend_ejections_total", "listener=\"test\""), 0.0);
 }
 
 #[tokio::test]

@@ -368,7 +368,7 @@ async fn a_response_without_a_certain_end_is_delivered_and_then_the_client_sees_
         assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset, "HTTP/{version}");
         assert_eq!(body.iter().filter(|byte| **byte == b'x').count(), SIZE, "HTTP/{version}");
     }
-    assert_eq!(sidecar.metric("sidecar_http_backend_ejections_total").unwrap_or(0.0), 0.0);
+    assert_eq!(sidecar.sum("sidecar_http_backend_ejections_total", "listener=\"test\""), 0.0);
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ async fn no_connection_fails_while_one_of_three_backends_listens() {
         for _ in 0..50 {
             assert_eq!(sidecar.greeted().await.1, b'a');
         }
-        assert!((sidecar.metric("sidecar_tcp_failed")).abs() < 0.5);
+        assert!((sidecar.metric("sidecar_tcp_failed_total")).abs() < 0.5);
     }
 }
 
@@ -43,7 +43,7 @@ async fn refused_connects_use_no_tries() {
 async fn closed_check_port_enters_panic_mode() {
     let backend = Backend::start(b'a').await;
     let sidecar = Sidecar::start(json!({"health": {"port": refusing().port()}}), &[backend.address]).await;
-    until("the backend is down", || sidecar.metric("sidecar_tcp_backend_down_seconds") > 0.0).await;
+    until("the backend is down", || sidecar.metric("sidecar_tcp_backend_down_seconds_total") > 0.0).await;
     assert_eq!(sidecar.greeted().await.1, b'a');
 }
 
@@ -81,7 +81,7 @@ async fn a_client_that_comes_while_the_only_backend_restarts_is_served() {
     let mut client = sidecar.connect().await;
     let back = async {
         // The first check may have found it before the client asked.
-        let known = ["sidecar_tcp_connect_failures", "sidecar_tcp_backend_down_seconds"];
+        let known = ["sidecar_tcp_connect_failures_total", "sidecar_tcp_backend_down_seconds_total"];
         let is_missing = || known.iter().any(|metric| sidecar.metric(metric) > 0.0);
         until("the missing server is noticed", is_missing).await;
         until("the client has come", || sidecar.metric("sidecar_tcp_connections") > 0.5).await;
@@ -118,7 +118,7 @@ async fn a_backend_that_leaves_before_a_word_costs_no_connection() {
     }
     let left = format!("sidecar_tcp_backend_connected_total{{listener=\"db\",backend=\"{address}\"");
     assert!(sidecar.metric(&left) > 5.0, "it was asked");
-    assert!(sidecar.metric("sidecar_tcp_failed").abs() < 0.5);
+    assert!(sidecar.metric("sidecar_tcp_failed_total").abs() < 0.5);
     leaves.abort();
 }
 

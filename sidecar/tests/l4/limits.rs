@@ -107,7 +107,7 @@ async fn a_connection_that_is_opened_while_its_backend_is_marked_down_is_closed_
     let (mut connection, _) = in_time("the client's connection", server.accept()).await.unwrap();
     in_time("its request", connection.read_exact(&mut [0; 8])).await.unwrap();
     sidecar.update(fields(refusing().port()));
-    until("it is down", || sidecar.metric("sidecar_tcp_backend_down_seconds") > 0.0).await;
+    until("it is down", || sidecar.metric("sidecar_tcp_backend_down_seconds_total") > 0.0).await;
     connection.write_all(b"S").await.unwrap();
     let response = in_time("a refusal", client.read_u8()).await;
     assert!(!matches!(response, Ok(b'S')), "it is connected to a backend that is down");
@@ -153,7 +153,7 @@ async fn connections_of_a_backend_that_fails_its_checks_are_closed_if_that_is_wa
         let sidecar = Sidecar::start(fields(checked.address.port()), &[backend.address]).await;
         let (mut client, _) = sidecar.greeted().await;
         sidecar.update(fields(refusing().port()));
-        until("it is down", || sidecar.metric("sidecar_tcp_backend_down_seconds") > 0.0).await;
+        until("it is down", || sidecar.metric("sidecar_tcp_backend_down_seconds_total") > 0.0).await;
         if closes {
             assert!(in_time("the end", client.read_u8()).await.is_err());
         } else {

@@ -32,8 +32,8 @@ async fn bytes_of_any_number_come_back_as_they_were_sent() {
         sending.await.unwrap();
         assert!(received == expected, "{length} bytes came back as {} others", received.len());
     }
-    assert!(sidecar.metric("sidecar_tcp_sent_bytes") >= 9_000_001.0);
-    assert!((sidecar.metric("sidecar_tcp_failed")).abs() < 0.5, "every connection ended in order");
+    assert!(sidecar.metric("sidecar_tcp_sent_bytes_total") >= 9_000_001.0);
+    assert!((sidecar.metric("sidecar_tcp_failed_total")).abs() < 0.5, "every connection ended in order");
 }
 
 #[tokio::test]

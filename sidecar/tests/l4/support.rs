@@ -116,12 +116,11 @@ impl Sidecar {
         (stream, name)
     }
 
-    /// The sum of the series whose text begins so.
+    /// Returns the [`e2e::metric_sum`] of the current metrics.
     pub(crate) fn metric(&self, series: &str) -> f64 {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry).unwrap();
-        let lines = text.lines().filter(|line| line.starts_with(series));
-        lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
+        e2e::metric_sum(&text, series)
     }
 
     /// Ends as SIGTERM does.

@@ -265,9 +265,7 @@ impl Sidecar {
 
     /// The value of the series that begins with this text.
     pub(crate) fn metric(&self, series: &str) -> Option<f64> {
-        let text = self.text();
-        let line = text.lines().find(|line| line.starts_with(series))?;
-        line.rsplit(' ').next()?.parse().ok()
+        e2e::metric_values(&self.text(), series).first().copied()
     }
 
     /// Returns the sum of a metric's series that contain this label. Panics if there is none.

@@ -92,8 +92,7 @@ impl Udp {
     pub(crate) fn metric(&self, series: &str) -> Option<f64> {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry).unwrap();
-        let line = text.lines().find(|line| line.starts_with(series))?;
-        line.rsplit(' ').next()?.parse().ok()
+        e2e::metric_values(&text, series).first().copied()
     }
 
     pub(crate) fn dropped(&self, cause: &str) -> f64 {
