@@ -4,6 +4,7 @@
 //! with [`eventually`], and a promise that is not kept is reported with what pods, events and logs say.
 
 pub mod apiserver;
+mod certificates;
 mod child;
 mod cluster;
 mod diagnosis;
@@ -22,6 +23,7 @@ mod traffic;
 mod waiting;
 pub mod workload;
 
+pub use certificates::subject_alt_names;
 pub use child::{Process, dying_with_parent, finished, path_from, run};
 pub use cluster::Cluster;
 pub use injected::{sidecar, sidecar_restarts};

@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use serde_json::json;
 
 #[tokio::test]
-async fn pods_that_started_bare_are_replaced_one_after_the_other_where_their_policy_wants_so() -> Result<()> {
+async fn on_missed_restart_replaces_bare_pods() -> Result<()> {
     with_operator(&["eviction.enabled=true"], "missed", async |ns| {
         ns.with_another(&[("sidecar.io/enforcement", "warn")], async |ns| {
             // No policy is there, and this namespace only warns.

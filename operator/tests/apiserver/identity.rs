@@ -20,7 +20,6 @@ use operator::{
 };
 use prometheus_client::registry::Registry;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, KeyUsagePurpose};
-use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde_json::json;
 use tokio::{sync::watch, task::JoinSet};
 use tower::ServiceExt;
@@ -96,9 +95,8 @@ async fn web_pod(
     create(client, namespace, &pod).await
 }
 
-fn says(chain: &str, name: &str) -> anyhow::Result<bool> {
-    let certificate = CertificateDer::from_pem_slice(chain.as_bytes())?;
-    Ok(certificate.windows(name.len()).any(|bytes| bytes == name.as_bytes()))
+fn has_name(chain: &str, name: &str) -> anyhow::Result<bool> {
+    Ok(e2e::subject_alt_names(chain)?.iter().any(|alt_name| alt_name == name))
 }
 
 #[tokio::test]
@@ -127,8 +125,8 @@ async fn every_replica_gives_injected_pods_and_no_others_their_certificate() -> 
             Ok((status == 200).then_some(response))
         })
         .await?;
-        assert!(says(&chain, &format!("spiffe://cluster.local/ns/{ns}/sa/web"))?);
-        assert!(says(&chain, &format!("front.{ns}.group.sidecar.io"))?);
+        assert!(has_name(&chain, &format!("spiffe://cluster.local/ns/{ns}/sa/web"))?);
+        assert!(has_name(&chain, &format!("front.{ns}.group.sidecar.io"))?);
         for (token, status, text) in [
             (token(&admin, &ns, "injected", "https://kubernetes.default.svc").await?, 401, "audience"),
             (token(&admin, &ns, "bare", audience).await?, 403, "injected by no policy"),

@@ -180,20 +180,56 @@ async fn a_site_that_is_slow_to_connect_to_is_left_after_two_time_outs() {
 }
 
 #[tokio::test]
-async fn connections_that_backends_close_while_idle_fail_no_request() {
+async fn idle_connection_closed_by_backend_is_not_reused() {
+    let close = Arc::new(tokio::sync::Notify::new());
+    let closing = Arc::clone(&close);
+    let backend = Backend::start(move |mut visit| {
+        let close = Arc::clone(&closing);
+        async move {
+            for _ in 0..2 {
+                if visit.request().await.is_none() {
+                    return;
+                }
+                visit.send(OK).await;
+            }
+            close.notified().await;
+        }
+    })
+    .await;
+    let sidecar = Sidecar::start(&[backend.address]).await;
+    let mut client = sidecar.client().await;
+    for round in 1..=5 {
+        for _ in 0..2 {
+            // A POST is not retried, so it would fail on a closed connection.
+            client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").await;
+            assert_eq!(client.receive().await.unwrap().status(), 200);
+        }
+        assert_eq!(backend.connections(), round, "the second request reuses the connection");
+        close.notify_one();
+        let is_closed = || sidecar.metric("sidecar_http_backend_connections") == Some(0.0);
+        until("the sidecar drops the closed connection", is_closed).await;
+    }
+}
+
+#[tokio::test]
+async fn retries_get_when_reused_connection_closes() {
     let closing = || {
         Backend::start(|mut visit| async move {
             if visit.request().await.is_some() {
                 visit.send(OK).await;
+                // Closes without a response, as if its idle timeout had expired at this moment.
+                visit.request().await;
             }
         })
     };
-    let (one, two) = (closing().await, closing().await);
-    let sidecar = Sidecar::start(&[one.address, two.address]).await;
+    let backends = [closing().await, closing().await];
+    let sidecar = Sidecar::start(&backends.each_ref().map(|backend| backend.address)).await;
     let mut client = sidecar.client().await;
-    for _ in 0..200 {
+    for _ in 0..20 {
         assert_eq!(client.get("/").await.status(), 200);
     }
+    let attempts: usize = backends.iter().map(|backend| backend.requests().len()).sum();
+    assert!(attempts > 20, "no connection was reused");
 }
 
 #[tokio::test]

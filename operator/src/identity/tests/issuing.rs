@@ -86,8 +86,7 @@ async fn a_pod_that_the_watch_has_not_shown_yet_is_looked_up() {
     let (status, _, chain) = endpoint.post("Bearer web/new/u-1", csr(&key)).await;
     assert_eq!(status, StatusCode::OK, "{chain}");
     let certificate = CertificateDer::from_pem_slice(chain.as_bytes()).unwrap();
-    let name = b"late.shop.group.sidecar.io";
-    assert!(certificate.windows(name.len()).any(|bytes| bytes == name));
+    assert!(e2e::subject_alt_names(&chain).unwrap().contains(&"late.shop.group.sidecar.io".to_owned()));
     assert!(!certificate.windows(5).any(|bytes| bytes == b"admin"), "names in the request are ignored");
     assert!(endpoint.metrics().contains("sidecar_operator_identity_certificates_total 1"));
 }
@@ -103,7 +102,8 @@ async fn a_pod_gets_the_group_of_its_policy_whatever_kind_and_name_that_has() {
     ] {
         let (status, _, chain) = endpoint.post(&format!("Bearer web/{pod}/u-1"), csr(&key)).await;
         assert_eq!(status, StatusCode::OK, "{pod}: {chain}");
-        let certificate = CertificateDer::from_pem_slice(chain.as_bytes()).unwrap();
-        assert!(certificate.windows(group.len()).any(|bytes| bytes == group.as_bytes()), "{pod}");
+        let mut groups = e2e::subject_alt_names(&chain).unwrap();
+        groups.retain(|name| name.ends_with("group.sidecar.io"));
+        assert_eq!(groups, [group], "{pod}");
     }
 }
