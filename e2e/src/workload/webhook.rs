@@ -40,6 +40,8 @@ pub struct Webhook {
 enum Mode {
     /// Adds a label, a container, and a variable to every container.
     Change,
+    /// Adds an outdated sidecar to a pod that has no init container.
+    AddSidecar,
     /// Removes the sidecar.
     RemoveSidecar,
     /// Adds a proxy before all other containers, and sends their probes through it.
@@ -90,6 +92,7 @@ fn respond(mode: Mode, body: &[u8]) -> anyhow::Result<Value> {
     let request = review.get("request").context("the review has no request")?;
     let patch = match mode {
         Mode::Change => change(&request["object"]),
+        Mode::AddSidecar => add_sidecar(&request["object"]),
         Mode::RemoveSidecar => remove_sidecar(&request["object"]),
         Mode::Mesh => mesh::patch(&request["object"]),
     };
@@ -132,6 +135,19 @@ fn change(pod: &Value) -> Vec<Value> {
     });
     patch.push(json!({"op": "add", "path": "/spec/containers/-", "value": late}));
     patch
+}
+
+fn add_sidecar(pod: &Value) -> Vec<Value> {
+    if containers(pod, "initContainers").next().is_some() {
+        return Vec::new();
+    }
+    let sidecar = json!({
+        "name": names::CONTAINER,
+        "image": "sidecar:old",
+        "restartPolicy": "Always",
+        "volumeMounts": [{"name": names::volumes::CONFIG, "mountPath": "/etc/sidecar"}],
+    });
+    vec![json!({"op": "add", "path": "/spec/initContainers", "value": [sidecar]})]
 }
 
 fn remove_sidecar(pod: &Value) -> Vec<Value> {

@@ -5,11 +5,11 @@ use crds::policy::SidecarPolicy;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
     Api, Client,
-    api::{DynamicObject, Patch, PatchParams},
+    api::{Patch, PatchParams},
 };
 use serde_json::{Value, json};
 
-use super::support::*;
+use super::{other_webhook::OtherWebhook, support::*};
 
 /// A sidecar of an earlier release.
 fn sidecar() -> Value {
@@ -33,7 +33,7 @@ async fn outdated(
     let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": owner, "uid": owner, "controller": true});
     let pod: Pod = serde_json::from_value(json!({
         "metadata": {
-            "name": name, "labels": {"policy": "data", "webhook": own.is_none().to_string()}, "annotations": annotations,
+            "name": name, "labels": {"policy": "data"}, "annotations": annotations,
             "ownerReferences": [owner],
         },
         "spec": {
@@ -44,31 +44,9 @@ async fn outdated(
     create(client, ns, &pod).await
 }
 
-/// Has the API server add the sidecar to pods that are labelled so, as a webhook would.
-async fn webhook(client: &Client, ns: &str) -> anyhow::Result<()> {
-    let expression = "[JSONPatch{op: 'add', path: '/spec/initContainers', value: [Object.spec.initContainers{name: 'sidecar', \
-                      image: 'sidecar:old', restartPolicy: 'Always', volumeMounts: [Object.spec.initContainers.volumeMounts{\
-                      name: 'sidecar-config', mountPath: '/etc/sidecar'}]}]}]";
-    let policy = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingAdmissionPolicy", "metadata": {"name": ns},
-        "spec": {
-            "matchConstraints": {
-                "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": ns}},
-                "objectSelector": {"matchLabels": {"webhook": "true"}},
-                "resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}],
-            },
-            "failurePolicy": "Fail", "reinvocationPolicy": "Never",
-            "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}],
-        },
-    });
-    let binding = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingAdmissionPolicyBinding", "metadata": {"name": ns},
-        "spec": {"policyName": ns},
-    });
-    for object in [policy, binding] {
-        apply(client, serde_json::from_value::<DynamicObject>(object)?).await?;
-    }
-    // It is in force some time after it was written.
+/// Starts a webhook that adds a sidecar to the pods of this namespace that have none.
+async fn webhook(client: &Client, ns: &str) -> anyhow::Result<OtherWebhook> {
+    let webhook = OtherWebhook::start(client, ns, "add-sidecar").await?;
     let pods = Api::<Pod>::namespaced(client.clone(), ns);
     e2e::eventually(PATIENCE, "pods get a sidecar", async || {
         outdated(client, ns, "try", "try", None).await?;
@@ -76,14 +54,15 @@ async fn webhook(client: &Client, ns: &str) -> anyhow::Result<()> {
         delete::<Pod>(client, ns, "try").await?;
         Ok(has_it.then_some(()))
     })
-    .await
+    .await?;
+    Ok(webhook)
 }
 
 #[tokio::test]
 async fn a_pod_is_evicted_once_and_one_with_the_sidecar_in_its_manifest_never() -> anyhow::Result<()> {
     let (server, client) = controlled().await?;
     let ns = server.namespace("evictions").await?;
-    webhook(&client, &ns).await?;
+    let _webhook = webhook(&client, &ns).await?;
     outdated(&client, &ns, "manifest", "set-1", Some(sidecar())).await?;
     outdated(&client, &ns, "webhook", "set-2", None).await?;
     let mut policy = policy("data", "[{addresses: ['10.0.0.1:80']}]")?;

@@ -10,6 +10,7 @@ mod evictions;
 mod identity;
 mod lifecycle;
 mod metrics;
+mod other_webhook;
 mod rollouts;
 mod routes;
 mod support;
