@@ -27,7 +27,7 @@ use kube::{
 
 use crate::{
     child::{dying_with_parent, launch, path_from},
-    free_port,
+    cluster, free_port,
 };
 
 const START: Duration = Duration::from_secs(60);
@@ -40,13 +40,14 @@ pub struct ApiServer {
     tools: PathBuf,
     namespaces: AtomicU32,
     process: Child,
-    ports: Ports,
+    settings: Settings,
 }
 
 #[derive(Clone, Copy)]
-struct Ports {
-    etcd: u16,
-    secure: u16,
+struct Settings {
+    etcd_port: u16,
+    secure_port: u16,
+    for_admission: bool,
 }
 
 impl ApiServer {
@@ -73,16 +74,26 @@ impl ApiServer {
 
     /// The same without the CRDs.
     pub fn empty() -> anyhow::Result<Self> {
+        Self::start_with(false)
+    }
+
+    /// Like [`empty`](Self::empty), but admits pods as a cluster does and records that in an audit log. A pod needs its
+    /// ServiceAccount, which the test must create.
+    pub fn for_admission() -> anyhow::Result<Self> {
+        Self::start_with(true)
+    }
+
+    fn start_with(for_admission: bool) -> anyhow::Result<Self> {
         let tools = tools(&["api"])?;
         let directory = tempfile::tempdir()?;
         write_keys(directory.path())?;
         let [client, peer, secure] = [(); 3].map(|()| free_port());
         launch(etcd(&tools, directory.path(), client, peer), &directory.path().join("etcd.log"))?;
-        let ports = Ports { etcd: client, secure };
-        let process = serve(&tools, directory.path(), ports)?;
+        let settings = Settings { etcd_port: client, secure_port: secure, for_admission };
+        let process = serve(&tools, directory.path(), settings)?;
         let kubeconfig = directory.path().join("kubeconfig");
         std::fs::write(&kubeconfig, kubeconfig_text(secure))?;
-        let server = Self { directory, kubeconfig, tools, namespaces: AtomicU32::new(0), process, ports };
+        let server = Self { directory, kubeconfig, tools, namespaces: AtomicU32::new(0), process, settings };
         server.finish(server.ready())?;
         Ok(server)
     }
@@ -139,7 +150,7 @@ impl ApiServer {
     pub fn restart(&mut self) -> anyhow::Result<()> {
         self.process.kill()?;
         self.process.wait()?;
-        self.process = serve(&self.tools, self.directory.path(), self.ports)?;
+        self.process = serve(&self.tools, self.directory.path(), self.settings)?;
         Ok(())
     }
 
@@ -213,18 +224,19 @@ fn etcd(tools: &Path, directory: &Path, client: u16, peer: u16) -> Command {
     command
 }
 
-fn serve(tools: &Path, directory: &Path, ports: Ports) -> anyhow::Result<Child> {
-    launch(apiserver(tools, directory, ports), &directory.join("apiserver.log"))
+fn serve(tools: &Path, directory: &Path, settings: Settings) -> anyhow::Result<Child> {
+    launch(apiserver(tools, directory, settings), &directory.join("apiserver.log"))
 }
 
-fn apiserver(tools: &Path, directory: &Path, Ports { etcd, secure }: Ports) -> Command {
+fn apiserver(tools: &Path, directory: &Path, settings: Settings) -> Command {
+    let Settings { etcd_port, secure_port, for_admission } = settings;
     let mut command = dying_with_parent(&tools.join("kube-apiserver"));
     let file = |name: &str| directory.join(name).display().to_string();
     command.args([
-        format!("--etcd-servers=http://127.0.0.1:{etcd}"),
+        format!("--etcd-servers=http://127.0.0.1:{etcd_port}"),
         "--bind-address=127.0.0.1".to_owned(),
         "--endpoint-reconciler-type=none".to_owned(),
-        format!("--secure-port={secure}"),
+        format!("--secure-port={secure_port}"),
         format!("--cert-dir={}", file("certificates")),
         format!("--token-auth-file={}", file("tokens.csv")),
         "--service-account-issuer=https://kubernetes.default.svc".to_owned(),
@@ -232,9 +244,14 @@ fn apiserver(tools: &Path, directory: &Path, Ports { etcd, secure }: Ports) -> C
         format!("--service-account-signing-key-file={}", file("sa.key")),
         "--service-cluster-ip-range=10.96.0.0/16".to_owned(),
         "--authorization-mode=RBAC".to_owned(),
-        // No controller makes the default ServiceAccounts here, without which no pod could be created.
-        "--disable-admission-plugins=ServiceAccount".to_owned(),
     ]);
+    if for_admission {
+        command.arg("--audit-policy-file").arg(cluster::root().join("e2e/cluster/manifests/audit.yaml"));
+        command.arg(format!("--audit-log-path={}", file("log/audit.log")));
+    } else {
+        // No controller creates the default ServiceAccounts here, without which no pod could be created.
+        command.arg("--disable-admission-plugins=ServiceAccount");
+    }
     command
 }
 

@@ -70,13 +70,10 @@ impl Cluster {
         process::run(Path::new("bash"), &["-euxo", "pipefail"], &self.kubeconfig, script).await
     }
 
-    /// The audit log of the API server, which only a cluster made from source gives.
+    /// Returns the audit log of an [`ApiServer::for_admission`].
     pub async fn audit_log(&self) -> Result<String> {
         let path = self.kubeconfig.with_file_name("log").join("audit.log");
-        let remedy = "only the cluster that e2e/cluster/up makes from source writes an audit log";
-        tokio::fs::read_to_string(&path)
-            .await
-            .with_context(|| format!("cannot read {}: {remedy}", path.display()))
+        tokio::fs::read_to_string(&path).await.with_context(|| format!("cannot read {}", path.display()))
     }
 
     /// Does to the cluster what `e2e/cluster/control` can do: see there.

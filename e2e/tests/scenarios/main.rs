@@ -12,7 +12,6 @@ mod names;
 mod platform;
 mod pods;
 mod references;
-mod refusals;
 mod routes;
 mod tcp;
 mod webhooks;

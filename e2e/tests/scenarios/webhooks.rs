@@ -27,14 +27,6 @@ enum Called {
     After,
 }
 
-async fn with_webhook_after_ours(
-    ns: &Namespace,
-    mode: &str,
-    part: impl AsyncFnOnce() -> Result<()>,
-) -> Result<()> {
-    with_webhook(ns, mode, Called::After, part).await
-}
-
 /// Runs a part of the scenario with `workload webhook` in this mode, in this namespace.
 async fn with_webhook(
     ns: &Namespace,
@@ -113,7 +105,7 @@ async fn reached(ns: &Namespace, mode: &str) -> Result<e2e::Output> {
 async fn a_webhook_after_ours_that_changes_the_pod_leaves_it_right() -> Result<()> {
     with_namespace("late", async |ns| {
         web(ns).await?;
-        with_webhook_after_ours(ns, "change", async || {
+        with_webhook(ns, "change", Called::After, async || {
             reached(ns, "change").await?.accepted()?;
             let pod = ns.api::<Pod>().get("client").await?;
             let late =
@@ -124,22 +116,6 @@ async fn a_webhook_after_ours_that_changes_the_pod_leaves_it_right() -> Result<(
             let names: Vec<&str> = spec.containers.iter().map(|container| container.name.as_str()).collect();
             ensure!(names == ["app", "late"], "the containers are {names:?}");
             Load::of(ns, "client").await?.unharmed().await.map(drop)
-        })
-        .await
-    })
-    .await
-}
-
-#[tokio::test]
-async fn a_webhook_after_ours_that_removes_the_sidecar_gets_the_pod_refused() -> Result<()> {
-    with_namespace("removed", async |ns| {
-        web(ns).await?;
-        with_webhook_after_ours(ns, "remove-sidecar", async || {
-            let refusal = reached(ns, "remove-sidecar").await?.refused()?;
-            ensure!(refusal.contains("ValidatingAdmissionPolicy"), "the policy refuses it: {refusal}");
-            ensure!(refusal.contains("webhook"), "it says what may have happened: {refusal}");
-            ensure!(ns.api::<Pod>().get_opt("client").await?.is_none(), "no bare pod");
-            Ok(())
         })
         .await
     })

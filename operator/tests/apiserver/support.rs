@@ -34,7 +34,7 @@ pub(crate) const ACCOUNT: &str = "system:serviceaccount:sidecar-system:sidecar-o
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What users apply, from which the tests take the operator's rights.
-const RELEASE: &str = include_str!("../../../deploy/sidecar-operator.yaml");
+pub(crate) const RELEASE: &str = include_str!("../../../deploy/sidecar-operator.yaml");
 
 pub(crate) fn settings() -> Settings {
     Settings::new("sidecar:test", NAMESPACE)

@@ -1,0 +1,29 @@
+//! Another product's webhook runs after the operator's.
+
+use anyhow::{Result, ensure};
+use e2e::{
+    eventually,
+    manifests::{opted_in, pod},
+};
+use k8s_openapi::api::core::v1::Pod;
+
+use super::{namespace, web_policy};
+use crate::{other_webhook::OtherWebhook, support::PATIENCE};
+
+#[tokio::test]
+async fn rejects_pod_whose_sidecar_was_removed() -> Result<()> {
+    let ns = &namespace("removed").await?;
+    ns.apply_policy(&web_policy()).await?;
+    let _webhook = OtherWebhook::start(&ns.cluster.client, &ns.name, "remove-sidecar").await?;
+
+    let client = opted_in(pod("client", &["sleep"]));
+    eventually(PATIENCE, "the API server calls the other webhook", async || {
+        let output = ns.kubectl(&["create", "--dry-run=server", "-f", "-"], &client.to_string()).await?;
+        Ok(output.refused()?.contains("ValidatingAdmissionPolicy").then_some(()))
+    })
+    .await?;
+    let rejection = ns.try_apply(&[client]).await?.refused()?;
+    ensure!(rejection.contains("Another admission webhook removed it"), "{rejection}");
+    ensure!(ns.api::<Pod>().get_opt("client").await?.is_none(), "a pod without a sidecar was stored");
+    Ok(())
+}

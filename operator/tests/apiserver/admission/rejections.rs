@@ -1,0 +1,110 @@
+//! Invalid policies and pods are rejected with the field and the remedy.
+
+use anyhow::{Context, Result, ensure};
+use crds::names;
+use e2e::manifests::{container, listener, opted_in, pod, policy, to_service};
+use serde_json::{Value, json};
+
+use super::namespace;
+
+fn policy_with_backend(backend: Value) -> Value {
+    policy("bad", &[listener("web", 9000, &[backend])])
+}
+
+fn with_field(mut policy: Value, pointer: &str, value: Value) -> Result<Value> {
+    let (parent, field) = pointer.rsplit_once('/').context("a pointer has a /")?;
+    policy.pointer_mut(parent).with_context(|| format!("{parent} is in the policy"))?[field] = value;
+    Ok(policy)
+}
+
+#[tokio::test]
+async fn rejects_invalid_policy_with_field_path() -> Result<()> {
+    let ns = &namespace("refused").await?;
+    let web = to_service("web");
+    let twice = ["a", "b"].map(|name| listener(name, 9000, &[to_service("web")]));
+    let bad = [
+        (
+            with_field(policy_with_backend(web.clone()), "/spec/retires", json!(3))?,
+            r#"spec): unknown field "retires""#,
+        ),
+        (
+            with_field(policy_with_backend(web.clone()), "/spec/http/0/sites/0/weight", json!(3))?,
+            r#"spec.http[0].sites[0]): unknown field "weight""#,
+        ),
+        (
+            with_field(policy_with_backend(web.clone()), "/spec/http/0/port", json!(70000))?,
+            "spec.http[0].port",
+        ),
+        (with_field(policy_with_backend(web.clone()), "/spec/http/0/port", json!(0))?, "spec.http[0].port"),
+        (
+            with_field(policy_with_backend(web.clone()), "/spec/http/0/port", json!(names::ADMIN_PORT))?,
+            "spec.http[0].port",
+        ),
+        (policy("bad", &twice), "spec.http"),
+        (policy("bad", &[listener("web", 9000, &[])]), "spec.http[0].sites[0].backends"),
+        (
+            with_field(policy_with_backend(web.clone()), "/spec/http/0/sites", json!([]))?,
+            "spec.http[0].sites",
+        ),
+        (
+            policy_with_backend(json!({"addresses": ["10.9.0.{4...1}:9000"]})),
+            "spec.http[0].sites[0].backends[0].addresses[0]",
+        ),
+        (
+            policy_with_backend(json!({"addresses": ["10.9.0.1"]})),
+            "spec.http[0].sites[0].backends[0].addresses[0]",
+        ),
+        (policy_with_backend(json!({})), "spec.http[0].sites[0].backends[0]"),
+        (
+            with_field(
+                policy_with_backend(web.clone()),
+                "/spec/http/0/health",
+                json!({"interval": "5 seconds"}),
+            )?,
+            "spec.http[0].health.interval",
+        ),
+        (
+            with_field(policy_with_backend(web), "/spec/injection/drainTimeout", json!("soon"))?,
+            "spec.injection.drainTimeout",
+        ),
+    ];
+    for (policy, path) in bad {
+        let rejection = ns.try_apply(&[policy]).await?.refused()?;
+        ensure!(rejection.contains(path), "the rejection names {path}: {rejection}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn rejects_port_conflict() -> Result<()> {
+    let ns = &namespace("clash").await?;
+    ns.apply_policy(&policy_with_backend(json!({"addresses": ["10.9.0.1:9000"]}))).await?;
+    let mut app = container("app", &["sleep"]);
+    for (port, remedy) in
+        [(9000, "change spec.http[].port"), (names::ADMIN_PORT, "give the container another port")]
+    {
+        app["ports"] = json!([{"containerPort": port}]);
+        let mut clash = opted_in(pod("clash", &["sleep"]));
+        clash["spec"]["containers"] = json!([app]);
+        let rejection = ns.try_apply(&[clash]).await?.refused()?;
+        ensure!(rejection.contains(&port.to_string()), "the rejection names port {port}: {rejection}");
+        ensure!(rejection.contains(remedy), "the rejection says {remedy:?}: {rejection}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn rejects_reserved_names() -> Result<()> {
+    let ns = &namespace("names").await?;
+    ns.apply_policy(&policy_with_backend(json!({"addresses": ["10.9.0.1:9000"]}))).await?;
+    let mut named = opted_in(pod("named", &["sleep"]));
+    named["spec"]["containers"] =
+        json!([container("app", &["sleep"]), container(names::CONTAINER, &["sleep"])]);
+    let rejection = ns.try_apply(&[named]).await?.refused()?;
+    ensure!(rejection.contains("container") && rejection.contains(names::CONTAINER), "{rejection}");
+    let mut volume = opted_in(pod("volume", &["sleep"]));
+    volume["spec"]["volumes"] = json!([{"name": names::volumes::CONFIG, "emptyDir": {}}]);
+    let rejection = ns.try_apply(&[volume]).await?.refused()?;
+    ensure!(rejection.contains(names::volumes::CONFIG), "{rejection}");
+    Ok(())
+}
