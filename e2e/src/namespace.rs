@@ -279,5 +279,5 @@ pub fn has_condition(pod: &Pod, kind: &str) -> bool {
 /// Different for namespaces made one after the other, and by another run.
 fn suffix() -> String {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    format!("{:x}", now.as_millis() & 0xffff_ffff)
+    format!("{:x}", now.as_nanos() & 0xffff_ffff)
 }

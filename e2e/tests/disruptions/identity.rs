@@ -4,9 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use crds::policy::conditions;
-use e2e::{
-    Load, Namespace, Operator, eventually, manifests, sidecar_restarts, with_operator, with_whole_cluster,
-};
+use e2e::{Load, Namespace, Operator, eventually, manifests, sidecar_restarts, with_operator};
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::{
     Api,
@@ -15,7 +13,7 @@ use kube::{
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 use serde_json::json;
 
-use crate::killer::kill_sidecar_after;
+use crate::{killer::kill_sidecar_after, outage::Outage};
 
 /// The Secret with the CAs that sign identities.
 const AUTHORITIES: &str = "sidecar-operator-identity";
@@ -38,29 +36,25 @@ async fn known_client<'a>(ns: &'a Namespace) -> Result<Load<'a>> {
     Load::of(ns, "load").await
 }
 
-#[tokio::test]
-async fn a_sidecar_that_is_killed_while_the_operator_is_away_comes_back_with_its_identity() -> Result<()> {
-    with_whole_cluster("identity", async |ns| {
-        let load = known_client(ns).await?;
-        load.unharmed().await?;
-        Operator::of(&ns.cluster)
-            .away(async || {
-                kill_sidecar_after(ns, "true", &ns.ready("load").await?).await?;
-                let what = "the sidecar was started again";
-                eventually(Duration::from_secs(60), what, async || {
-                    Ok((sidecar_restarts(&ns.api::<Pod>().get("load").await?) == 1).then_some(()))
-                })
-                .await?;
-                eventually(Duration::from_secs(30), "requests are let in again", async || {
-                    let before = load.report().await?.failed;
-                    load.more(50).await?;
-                    Ok((load.report().await?.failed == before).then_some(()))
-                })
-                .await
+pub(crate) async fn restarted_sidecar_keeps_identity(ns: &Namespace, outage: Outage) -> Result<()> {
+    let load = known_client(ns).await?;
+    load.unharmed().await?;
+    outage
+        .during(async || {
+            kill_sidecar_after(ns, "true", &ns.ready("load").await?).await?;
+            let what = "the sidecar was started again";
+            eventually(Duration::from_secs(60), what, async || {
+                Ok((sidecar_restarts(&ns.api::<Pod>().get("load").await?) == 1).then_some(()))
+            })
+            .await?;
+            eventually(Duration::from_secs(30), "requests are let in again", async || {
+                let before = load.report().await?.failed;
+                load.more(50).await?;
+                Ok((load.report().await?.failed == before).then_some(()))
             })
             .await
-    })
-    .await
+        })
+        .await
 }
 
 /// Puts a second CA next to the first, as the leader does when that has had two thirds of its life, and waits until it is the only one.

@@ -7,7 +7,11 @@ mod identity;
 mod killer;
 mod missed;
 mod operator_away;
+mod outage;
 mod relay;
 mod rollout;
 mod stream;
 mod upgrade;
+
+/// Chart values that several scenarios share, so that they need only one rollout.
+const OPTIONAL_FEATURES: &[&str] = &["eviction.enabled=true", "relay.enabled=true"];

@@ -12,7 +12,7 @@ use serde_json::json;
 
 #[tokio::test]
 async fn on_missed_restart_replaces_bare_pods() -> Result<()> {
-    with_operator(&["eviction.enabled=true"], "missed", async |ns| {
+    with_operator(crate::OPTIONAL_FEATURES, "missed", async |ns| {
         ns.with_another(&[("sidecar.io/enforcement", "warn")], async |ns| {
             // No policy is there, and this namespace only warns.
             ns.apply(&[opted_in(deployment("early", 2, pod_spec(&[container("app", &["sleep"])])))]).await?;

@@ -16,7 +16,7 @@ const SOON: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn backends_come_by_the_relay_and_from_the_api_server_once_all_of_them_are_gone_without_it()
 -> Result<()> {
-    with_operator(&["relay.enabled=true"], "relay", async |ns| {
+    with_operator(crate::OPTIONAL_FEATURES, "relay", async |ns| {
         let operator = Operator::of(&ns.cluster);
         ns.apply(&backends("web", 2, &[])).await?;
         ns.apply_policy(&policy("web", &[listener("web", 9000, &[to_service("web")])])).await?;
