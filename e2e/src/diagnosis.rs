@@ -30,6 +30,9 @@ pub(crate) async fn of(namespace: &Namespace) -> String {
             r#"jsonpath={range .items[*]}{.data}{"\n"}{end}"#,
         ],
     ];
+    // The operator's state comes first, because long reports are truncated and a broken webhook fails every scenario.
+    let operator_state = ["get", "-n", operator::NAMESPACE, "pods,endpointslices", "-o", "wide"];
+    said(&mut text, namespace, &operator_state, usize::MAX).await;
     for arguments in here {
         said(&mut text, namespace, arguments, usize::MAX).await;
     }
