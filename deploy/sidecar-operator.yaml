@@ -31,7 +31,6 @@ spec:
     matchLabels:
       app.kubernetes.io/name: "sidecar-operator"
       app.kubernetes.io/instance: "sidecar-operator"
-
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -45,7 +44,6 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
 # The Deployment asks for the token itself.
 automountServiceAccountToken: false
-
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -6546,7 +6544,6 @@ spec:
     storage: true
     subresources:
       status: {}
-
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -13459,7 +13456,6 @@ spec:
     storage: true
     subresources:
       status: {}
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -13475,7 +13471,6 @@ rules:
 - apiGroups: [sidecar.io]
   resources: [sidecarpolicies]
   verbs: [get, list, watch]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -13491,7 +13486,6 @@ rules:
 - apiGroups: [sidecar.io]
   resources: [sidecarpolicies]
   verbs: [create, update, patch, delete, deletecollection]
-
 ---
 # No escalate and no bind: what the operator grants to injected pods, it holds itself.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -13555,7 +13549,6 @@ rules:
   resources: [mutatingwebhookconfigurations]
   resourceNames: ["sidecar-operator"]
   verbs: [get, list, watch, patch]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -13574,7 +13567,6 @@ subjects:
 - kind: ServiceAccount
   name: "sidecar-operator"
   namespace: "sidecar-system"
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -13612,7 +13604,6 @@ rules:
   resources: [deployments]
   resourceNames: ["sidecar-operator"]
   verbs: [get]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -13632,7 +13623,6 @@ subjects:
 - kind: ServiceAccount
   name: "sidecar-operator"
   namespace: "sidecar-system"
-
 ---
 apiVersion: v1
 kind: Service
@@ -13654,7 +13644,6 @@ spec:
     port: 443
     targetPort: webhook
     protocol: TCP
-
 ---
 # A separate port and Service: sidecars that ask for certificates take no connection from the API server.
 apiVersion: v1
@@ -13677,7 +13666,6 @@ spec:
     port: 8443
     targetPort: identity
     protocol: TCP
-
 ---
 apiVersion: v1
 kind: Service
@@ -13699,7 +13687,6 @@ spec:
     port: 8080
     targetPort: http
     protocol: TCP
-
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -13839,7 +13826,6 @@ spec:
             app.kubernetes.io/instance: "sidecar-operator"
         matchLabelKeys:
         - pod-template-hash
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
@@ -14045,7 +14031,6 @@ webhooks:
   - name: not-a-mirror-pod
     expression: >-
       !('kubernetes.io/config.mirror' in object.metadata.?annotations.orValue({}))
-
 ---
 # A busy API server has a reserve for leader elections, which by default only those of kube-system may use.
 apiVersion: flowcontrol.apiserver.k8s.io/v1
@@ -14075,7 +14060,6 @@ spec:
       resources: [leases]
       verbs: [get, create, patch, update]
       namespaces: ["sidecar-system"]
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -14136,7 +14120,6 @@ spec:
       or MutatingWebhookConfiguration sidecar-operator is missing.
       Write the annotation in the pod's template, keep other webhooks from removing the container,
       or opt out with sidecar.io/inject: "false"
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -14204,7 +14187,6 @@ spec:
       the pod's namespace has the label sidecar.io/inject=enabled, but the sidecar's webhook has not seen the pod:
       MutatingWebhookConfiguration sidecar-operator is missing, or another webhook removed what it wrote.
       Upgrade the chart, or opt out with sidecar.io/inject: "false"
-
 ---
 # A label that is nearly right does nothing, and its writer gets a warning.
 apiVersion: admissionregistration.k8s.io/v1
@@ -14237,7 +14219,6 @@ spec:
   - expression: >-
       object.metadata.?labels.orValue({})[?'sidecar.io/inject'].orValue('') in ['enabled', 'disabled', 'false', 'no', 'off', '']
     message: label sidecar.io/inject has no effect with this value, write sidecar.io/inject=enabled
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -14259,7 +14240,6 @@ spec:
         operator: NotIn
         values:
         - warn
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -14282,7 +14262,6 @@ spec:
         operator: In
         values:
         - warn
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -14304,7 +14283,6 @@ spec:
         operator: NotIn
         values:
         - warn
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -14327,7 +14305,6 @@ spec:
         operator: In
         values:
         - warn
-
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
