@@ -195,7 +195,7 @@ impl ApiServer {
     }
 }
 
-/// The folder with the tools of these groups, which are built first where they are missing.
+/// The folder with the tools of these groups, which are installed first if they are missing.
 pub fn tools(groups: &[&str]) -> anyhow::Result<PathBuf> {
     path_from("cluster/tools/build", groups)
 }

@@ -55,7 +55,8 @@ impl Process {
 
     /// Sends a signal by its name, as in `STOP`.
     pub fn signal(&self, name: &str) -> Result<()> {
-        finished(Command::new("kill").args([&format!("-{name}"), &self.id().to_string()])).map(drop)
+        // The shell's builtin, because minimal systems have no `kill` program.
+        finished(Command::new("sh").args(["-c", &format!("kill -s {name} {}", self.id())])).map(drop)
     }
 
     /// Ends it as a kubelet does, and gives its exit code.
@@ -149,4 +150,9 @@ pub fn path_from(script: &str, arguments: &[&str]) -> Result<PathBuf> {
     }
     let text = String::from_utf8(output.stdout)?;
     Ok(PathBuf::from(text.lines().last().context("no path was printed")?.trim()))
+}
+
+/// Returns the path of a tool from `.ci/prebuilt`, which installs it if it is missing.
+pub fn prebuilt(tool: &str) -> Result<PathBuf> {
+    path_from("../.ci/prebuilt", &[tool])
 }

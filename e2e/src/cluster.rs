@@ -33,7 +33,7 @@ impl Cluster {
         Self::at(kubeconfig, PathBuf::from(run_control("bin").await?)).await
     }
 
-    /// Only an API server, whose helm is built first where it is missing.
+    /// Only an API server, with Helm, which is installed first if it is missing.
     pub async fn of(server: &ApiServer) -> Result<Self> {
         tools(&["helm"])?;
         Self::at(server.kubeconfig().to_owned(), server.tools().to_owned()).await

@@ -24,7 +24,7 @@ mod waiting;
 pub mod workload;
 
 pub use certificates::subject_alt_names;
-pub use child::{Process, dying_with_parent, finished, path_from, run};
+pub use child::{Process, dying_with_parent, finished, path_from, prebuilt, run};
 pub use cluster::Cluster;
 pub use injected::{sidecar, sidecar_restarts};
 pub use isolated::{in_a_namespace, is_root};

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 use crate::{
-    child::{dying_with_parent, launch, path_from},
+    child::{dying_with_parent, launch, path_from, prebuilt},
     free_port, get,
     waiting::retry_within,
 };
@@ -39,7 +39,7 @@ impl Minio {
 
     /// The same with further variables, which are its settings.
     pub fn start_with(directory: &Path, variables: &[(&str, &str)]) -> Result<Self> {
-        let program = path_from("../.ci/minio", &[])?;
+        let program = prebuilt("minio")?;
         match fs::remove_dir_all(directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(error).with_context(|| format!("{} cannot be emptied", directory.display()));

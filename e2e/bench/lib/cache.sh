@@ -10,7 +10,7 @@ CACHE_MANY=1000000
 
 prepare_cache() {
   local minio name
-  minio=$("$REPO/.ci/minio") || die "MinIO cannot be built (see above)"
+  minio=$("$REPO/.ci/prebuilt" minio) || die "MinIO cannot be installed (see above)"
   for name in ours-cache ours-distant ours-near nginxcache distant store; do
     free_port
     ADDRESS[$name]=$PORT

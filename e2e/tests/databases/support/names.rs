@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use e2e::{Process, path_from};
+use e2e::{Process, prebuilt};
 use tempfile::TempDir;
 
 use super::{run, until};
@@ -108,14 +108,14 @@ impl Names {
     }
 }
 
-/// The program, which the first call builds: that takes the network.
+/// Returns the path of CoreDNS. The first call downloads it.
 fn coredns() -> Result<PathBuf> {
-    path_from("../.ci/coredns", &[])
+    prebuilt("coredns")
 }
 
 /// Whether this is the run of the test in a namespace, where a server at 127.0.0.1:53 is that of all programs.
 pub(crate) fn in_a_namespace() -> bool {
-    // Inside there is no network to build it with.
+    // Inside there is no network to download it from.
     coredns().unwrap();
     e2e::in_a_namespace()
 }
