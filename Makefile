@@ -9,7 +9,7 @@ export CARGO_TERM_PROGRESS_WHEN ?= never
 
 .PHONY: help
 help: ## List these targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-14s %s\n", $$1, $$2}' Makefile
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' Makefile
 
 .PHONY: try
 try: ## Build the sidecar, start it before three backends and kill one under load: no root, no cluster
@@ -19,27 +19,66 @@ try: ## Build the sidecar, start it before three backends and kill one under loa
 demo: ## Bring up a cluster, install the operator and watch the injected sidecar balance
 	@e2e/demo
 
-PARTS := lint test-unit test-unsafe test-faults test-s3 test-protocols test-databases test-transparency test-chart test-e2e
-# With `+` between what runs side by side: see .ci/test.
-LANES := lint test-unit+test-unsafe,test-faults,test-s3,test-protocols,test-databases,test-transparency,test-chart test-e2e
-# Clippy as the compiler of our own crates: what these build is linted while it is compiled, and nothing is compiled twice for it.
-SELDOM := test-brokers test-long test-spark test-cert-manager test-conformance test-versions
-test $(PARTS) $(SELDOM): export RUSTC_WORKSPACE_WRAPPER := clippy-driver
-test $(PARTS) $(SELDOM): export CLIPPY_ARGS := -D__CLIPPY_HACKERY__warnings
+# Each argument of .ci/test is a stage. Within a stage, the lists between `+` run in parallel.
+FIRST_TIER := lint build-tests test-local+test-api,test-chart
+SERVERS := build-server-tests test-faults,test-s3,test-protocols+test-privileged,test-unsafe,test-databases,test-transparency,test-chart-go
+DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/$(shell rustc -vV | sed -n 's/^host: //p')/debug
+
+LOCAL_TESTS := --lib --bin=operator $(addprefix --test=,cache files http http2 identity kv l4 process re2 snapshot)
+API_TESTS := $(addprefix --test=,apiserver chart policy_api)
+# Many tests wait on sockets and timers, so more of them run at once than there are cores. The runner unlocks libtest's
+# --report-time; setting the variable for cargo itself would rebuild dependencies.
+TEST := .ci/with-tools $(CARGO) --config 'target."cfg(all())".runner=["env","RUSTC_BOOTSTRAP=1"]' test --workspace --no-fail-fast
+TEST_FLAGS := -Zunstable-options --report-time --test-threads=8
 
 .PHONY: test
-test: ## Run everything: lint, unit, sanitizer, fault, client, database, transparency, chart, API-server and real-cluster tests
-	.ci/test $(LANES)
+test: ## Run lint, and the unit, socket, process, chart and API server tests: no root, no cluster
+	.ci/test $(FIRST_TIER)
 
-.PHONY: test-long
-test-long: ## Run the scenarios on a real cluster that take minutes each (part of `release`, not of `test`)
-	$(CARGO) build --workspace --bins
-	IMAGES_BIN="$${CARGO_TARGET_DIR:-target}/$$(rustc -vV | sed -n 's/^host: //p')/debug" e2e/cluster/images
-	TESTS=disruptions e2e/run long::
+.PHONY: test-all
+test-all: ## Run `test`, then real servers, faults, the sanitizer, the cluster and disruptions: root on Debian
+	.ci/test $(FIRST_TIER) $(SERVERS) test-e2e
 
 .PHONY: test-unit
-test-unit: ## Run the tests that need no cluster (the API server's among them)
-	$(CARGO) test --no-fail-fast --workspace --lib --bins --test apiserver --test cache --test files --test http --test http2 --test identity --test kv --test l4 --test policy_api --test process --test re2 --test snapshot
+test-unit: ## Run the Rust tests of `test`, without lint
+	.ci/test build-tests test-local+test-api
+
+.PHONY: test-servers
+test-servers: ## Run the parts of `test-all` that need root but no cluster
+	.ci/test $(SERVERS)
+
+.PHONY: build
+build: ## Build the programs without optimisation
+	$(CARGO) build --workspace --bins
+
+.PHONY: build-tests
+build-tests:
+	$(CARGO) test --workspace --no-run $(LOCAL_TESTS) $(API_TESTS)
+
+.PHONY: build-server-tests
+build-server-tests:
+	$(CARGO) test --workspace --no-run $(addprefix --test=,databases faults protocols s3)
+
+.PHONY: test-images
+test-images: build
+	IMAGES_BIN=$(DEBUG) e2e/cluster/images
+
+.PHONY: test-local
+test-local: ## Run the unit, socket and process tests
+	$(TEST) $(LOCAL_TESTS) -- $(TEST_FLAGS) --skip privileged::
+
+.PHONY: test-api
+test-api: ## Run the CRDs, the chart, the webhook and the controller against a real API server
+	$(TEST) $(API_TESTS) -- $(TEST_FLAGS)
+
+.PHONY: test-privileged
+test-privileged: ## Run the socket and process tests that create namespaces
+	.ci/package iproute2:ip mount procps:/bin/kill util-linux:unshare
+	$(CARGO) test --workspace --test kv --test l4 --test process privileged::
+
+.PHONY: test-long
+test-long: test-images ## Run the scenarios on a real cluster that take minutes each (part of `release`, not of `test-all`)
+	TESTS=disruptions e2e/run long::
 
 .PHONY: test-unsafe
 test-unsafe: ## Run the tests of the modules with unsafe code under AddressSanitizer
@@ -51,80 +90,73 @@ test-faults: ## Run the sidecar under load while backends, networks and clients 
 	$(CARGO) test --workspace --test faults -- --nocapture
 
 .PHONY: test-s3
-test-s3: ## Run S3 clients through the sidecar against MinIO, which is built once
+test-s3: build ## Run S3 clients through the sidecar against MinIO
 	.ci/package rclone
-	$(CARGO) build --workspace --bins
 	$(CARGO) test --workspace --test s3
 
 .PHONY: test-protocols
-test-protocols: ## Run WebSocket, gRPC and ACME clients and a browser with the sidecar, and count what a request costs
+test-protocols: build ## Run WebSocket, gRPC and ACME clients and a browser with the sidecar, and count what a request costs
 	.ci/package chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
-	$(CARGO) build --workspace --bins
-	e2e/bench/instructions --limits "$${CARGO_TARGET_DIR:-target}/$$(rustc -vV | sed -n 's/^host: //p')/debug/sidecar"
+	e2e/bench/instructions --limits $(DEBUG)/sidecar
 	$(CARGO) test --workspace --test protocols
 
 .PHONY: test-databases
-test-databases: ## Run clients of PostgreSQL, Redis and DNS through the sidecar against real servers
+test-databases: build ## Run clients of PostgreSQL, Redis and DNS through the sidecar against real servers
 	.ci/package postgresql-15:/usr/lib/postgresql/15/bin/initdb redis-server nats-server bind9-dnsutils:dig nftables:nft iproute2:ip util-linux:unshare
-	$(CARGO) build --workspace --bins
 	$(CARGO) test --workspace --test databases
 
 .PHONY: test-transparency
-test-transparency: ## Run gRPC and HTTP clients and servers directly and through the sidecar, and compare what they observe
-	$(CARGO) build --workspace --bins
-	e2e/transparency/run --seed 1 --scenarios 20 --max-failures 5 --sidecar "$${CARGO_TARGET_DIR:-target}/$$(rustc -vV | sed -n 's/^host: //p')/debug/sidecar"
+test-transparency: build ## Run gRPC and HTTP clients and servers directly and through the sidecar, and compare what they observe
+	e2e/transparency/run --seed 1 --scenarios 20 --max-failures 5 --sidecar $(DEBUG)/sidecar
 
 .PHONY: test-brokers
-test-brokers: ## Run clients of Kafka, MongoDB and RabbitMQ through the sidecar against real servers (not part of `test`: downloads 700 MB, once)
+test-brokers: build ## Run clients of Kafka, MongoDB and RabbitMQ through the sidecar against real servers (not part of `test-all`: downloads 700 MB, once)
 	.ci/package rabbitmq-server:/usr/lib/rabbitmq/bin/rabbitmq-server iproute2:ip util-linux:unshare
-	$(CARGO) build --workspace --bins
 	$(CARGO) test --workspace --test brokers
 
 .PHONY: test-chart
-test-chart: ## Lint, render and unit-test the Helm chart
-	.ci/package openssl
+test-chart: ## Lint and render the Helm chart
 	charts/test
 
+.PHONY: test-chart-go
+test-chart-go: ## Run the chart's unit tests, and validate it with the libraries of the oldest supported Kubernetes
+	.ci/with-tools charts/test --go
+
+.PHONY: test-scenarios
+test-scenarios: test-images ## Run the scenarios on a real cluster, which is brought up for it and taken down
+	TESTS=scenarios e2e/run
+
 .PHONY: test-e2e
-test-e2e: ## Run the scenarios on a real cluster, which is brought up for it and taken down
-	$(CARGO) build --workspace --bins
-	IMAGES_BIN="$${CARGO_TARGET_DIR:-target}/$$(rustc -vV | sed -n 's/^host: //p')/debug" e2e/cluster/images
+test-e2e: test-images ## Run the scenarios, the disruptions and the uninstall tests on a real cluster
 	e2e/run
 
 .PHONY: test-spark
-test-spark: ## Run Spark jobs on a real cluster (not part of `test`: downloads 1 GB and makes an image, once)
-	$(CARGO) build --workspace --bins
-	IMAGES_BIN="$${CARGO_TARGET_DIR:-target}/$$(rustc -vV | sed -n 's/^host: //p')/debug" e2e/cluster/images
+test-spark: test-images ## Run Spark jobs on a real cluster (not part of `test-all`: downloads 1 GB and makes an image, once)
 	e2e/spark/build >/dev/null
 	TESTS=spark e2e/run
 
 .PHONY: test-cert-manager
-test-cert-manager: ## Run the operator with certificates of cert-manager, which is built once (not part of `test`)
-	$(CARGO) build --workspace --bins
-	IMAGES_BIN="$${CARGO_TARGET_DIR:-target}/$$(rustc -vV | sed -n 's/^host: //p')/debug" e2e/cluster/images
+test-cert-manager: test-images ## Run the operator with certificates of cert-manager, which is built once (not part of `test-all`)
 	TESTS=cert_manager e2e/run
 
 .PHONY: test-conformance
-test-conformance: ## Run Gateway API's own tests for service meshes on a real cluster (not part of `test`: some ten minutes)
-	$(CARGO) build --workspace --bins
-	export IMAGES_BIN="$$(realpath "$${CARGO_TARGET_DIR:-target}")/$$(rustc -vV | sed -n 's/^host: //p')/debug"; e2e/cluster/images && e2e/conformance/run
+test-conformance: test-images ## Run Gateway API's own tests for service meshes on a real cluster (not part of `test-all`: some ten minutes)
+	IMAGES_BIN=$(DEBUG) e2e/conformance/run
 
 .PHONY: test-versions
-test-versions: ## Run the operator together with that of an earlier commit, which is built once (not part of `test`)
-	$(CARGO) build --workspace --bins
-	IMAGES_BIN="$${CARGO_TARGET_DIR:-target}/$$(rustc -vV | sed -n 's/^host: //p')/debug" e2e/cluster/images
+test-versions: test-images ## Run the operator together with that of an earlier commit, which is built once (not part of `test-all`)
 	TESTS=versions e2e/run
 
 .PHONY: lint
-lint: ## Check format, lints, imports, licences, shell scripts, Go and Python, that generated files are current, and the manual
+lint: ## Check format, lints, imports, licences, scripts, workflows, Go and Python, generated files and the manual
 	cargo fmt --all --check
-	$(CARGO) test --workspace --all-targets --no-run
-	.ci/borders
+	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	.ci/with-tools .ci/borders
 	.ci/licences
 	.ci/shellcheck
-	.ci/lint-go-python
+	.ci/with-tools .ci/lint-go-python
 	.ci/generated
-	.ci/manual
+	.ci/with-tools .ci/manual
 
 .PHONY: fuzz
 fuzz: ## Fuzz what parses foreign bytes, for FUZZ_SECONDS (60) each; the unit tests replay the corpus
@@ -135,8 +167,7 @@ audit: ## Check all dependencies against the advisory database (needs the networ
 	"$$(.ci/prebuilt cargo-deny)" --locked check advisories
 
 .PHONY: generate
-generate: ## Write the CRDs, the references, the chart's files and deploy/
-	$(CARGO) build --workspace --bins
+generate: build ## Write the CRDs, the references, the chart's files and deploy/
 	.ci/generate
 
 .PHONY: image
@@ -148,7 +179,7 @@ release: test-long ## Make all that a release publishes, in target/dist: chart, 
 	deploy/release
 
 .PHONY: test-release
-test-release: release ## Install that release from its archive, from git and into a cluster, away from the checkout (not part of `test`)
+test-release: release ## Install that release from its archive, from git and into a cluster, away from the checkout (not part of `test-all`)
 	deploy/test-release
 
 .PHONY: bench
@@ -177,7 +208,7 @@ bench-cache: ## Measure the S3 cache, with a store near by and a backend far awa
 	e2e/bench/run cache
 
 .PHONY: cluster-up
-cluster-up: ## Bring up a real cluster: KUBECONFIG's, kind's, or one node from source
+cluster-up: ## Bring up a real cluster: KUBECONFIG's, kind's, or one node on this machine
 	e2e/cluster/up
 
 .PHONY: cluster-down

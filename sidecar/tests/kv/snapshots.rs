@@ -80,42 +80,6 @@ async fn what_was_deleted_since_the_last_snapshot_stays_so_after_a_crash() {
 }
 
 #[tokio::test]
-async fn deletions_leave_no_files_on_a_full_disk() {
-    // Inside, a small one can be mounted.
-    if !in_a_namespace() {
-        return;
-    }
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path();
-    run("mount", &["-t", "tmpfs", "-o", "size=256k", "none", path.to_str().unwrap()]).unwrap();
-    let journals = || {
-        let names = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name());
-        names.filter(|name| name.to_str().unwrap().starts_with("kv.journal.")).count()
-    };
-    let store = Store::with(&fields(path, ""));
-    for key in 0..100 {
-        store.request(&format!("PUT /map?k={key}"), "", "1").await;
-    }
-    let mut filler = File::create(path.join("filler")).unwrap();
-    while filler.write_all(&[0; 512]).is_ok() {}
-    for key in 0..100 {
-        assert_eq!(store.request(&format!("DELETE /map?k={key}"), "", "").await.status, 204);
-    }
-    assert!(journals() <= 1, "{} files", journals());
-    fs::remove_file(path.join("filler")).unwrap();
-    drop(filler);
-    end(store).await;
-
-    // As earlier releases left them.
-    (0..3).for_each(|number| fs::write(path.join(format!("kv.journal.{number}")), "").unwrap());
-    let store = Store::with(&fields(path, ""));
-    assert_eq!(value(&store, "1").await, None);
-    end(store).await;
-    assert_eq!(journals(), 0);
-    run("umount", &[path.to_str().unwrap()]).unwrap();
-}
-
-#[tokio::test]
 async fn a_running_store_that_changes_its_group_and_back_has_its_data_again() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = Store::with(&fields(directory.path(), "group: shop, "));
@@ -245,4 +209,45 @@ async fn no_client_that_follows_a_key_gets_an_old_value_from_a_store_that_starts
     let (watched, followed) = tokio::join!(first, again.request("GET /value?k=a&timeout=2s", &known, ""));
     assert_eq!(watched.as_deref(), Some(b"new".as_slice()));
     assert_eq!(followed.status, 304, "{followed:?}");
+}
+
+/// Tests that create namespaces. `make test` skips them, and `make test-privileged` runs them.
+mod privileged {
+    use super::*;
+
+    #[tokio::test]
+    async fn deletions_leave_no_files_on_a_full_disk() {
+        // Inside, a small one can be mounted.
+        if !in_a_namespace() {
+            return;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        run("mount", &["-t", "tmpfs", "-o", "size=256k", "none", path.to_str().unwrap()]).unwrap();
+        let journals = || {
+            let names = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name());
+            names.filter(|name| name.to_str().unwrap().starts_with("kv.journal.")).count()
+        };
+        let store = Store::with(&fields(path, ""));
+        for key in 0..100 {
+            store.request(&format!("PUT /map?k={key}"), "", "1").await;
+        }
+        let mut filler = File::create(path.join("filler")).unwrap();
+        while filler.write_all(&[0; 512]).is_ok() {}
+        for key in 0..100 {
+            assert_eq!(store.request(&format!("DELETE /map?k={key}"), "", "").await.status, 204);
+        }
+        assert!(journals() <= 1, "{} files", journals());
+        fs::remove_file(path.join("filler")).unwrap();
+        drop(filler);
+        end(store).await;
+
+        // As earlier releases left them.
+        (0..3).for_each(|number| fs::write(path.join(format!("kv.journal.{number}")), "").unwrap());
+        let store = Store::with(&fields(path, ""));
+        assert_eq!(value(&store, "1").await, None);
+        end(store).await;
+        assert_eq!(journals(), 0);
+        run("umount", &[path.to_str().unwrap()]).unwrap();
+    }
 }

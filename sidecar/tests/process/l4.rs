@@ -66,23 +66,6 @@ fn it_goes_round_over_the_servers_of_sidelbs_command_line_and_drains_on_sigterm(
 }
 
 #[test]
-fn as_the_first_process_of_a_container_it_ends_on_sigterm() {
-    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let server = server("one");
-    let container = Command::new("unshare")
-        .args(["--pid", "--fork", "--kill-child", PROGRAM, "l4", &address.to_string(), &server.to_string()])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    let mut container = Process::from(container.unwrap());
-    retry("a word", || word(address));
-    let children = format!("/proc/{0}/task/{0}/children", container.id());
-    let first = std::fs::read_to_string(children).unwrap();
-    e2e::run("kill", &["-TERM", first.trim()]).unwrap();
-    assert_eq!(container.wait(), Some(0));
-}
-
-#[test]
 fn a_wrong_argument_is_one_line_and_nothing_listens() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().unwrap().to_string();
@@ -102,24 +85,6 @@ fn a_wrong_argument_is_one_line_and_nothing_listens() {
         assert_eq!(code, Some(1), "{arguments:?}: {out}{err}");
         let lines: Vec<&str> = err.lines().filter(|line| line.starts_with("sidecar: ")).collect();
         assert!(lines.len() == 1 && lines[0].contains(hint), "{arguments:?}: {err}");
-    }
-}
-
-#[test]
-fn a_port_below_1024_without_the_right_to_it_is_one_line() {
-    // Inside, the limit is that of the kernel, whatever that of the machine is.
-    if !in_a_namespace() {
-        return;
-    }
-    for transport in ["proto=tcp", "proto=udp"] {
-        let (code, out, err) = outcome(
-            Command::new("setpriv")
-                .args(["--bounding-set=-net_bind_service", "--inh-caps=-net_bind_service", PROGRAM])
-                .args(["l4", "127.0.0.1:53", "10.0.0.1:1", transport]),
-        );
-        assert_eq!(code, Some(1), "{transport}: {out}{err}");
-        let lines: Vec<&str> = err.lines().filter(|line| line.starts_with("sidecar: ")).collect();
-        assert!(lines.len() == 1 && lines[0].contains("choose a higher one"), "{transport}: {err}");
     }
 }
 
@@ -167,24 +132,6 @@ fn a_closed_output_costs_lines_of_the_access_log_and_nothing_else() {
 }
 
 #[test]
-fn its_health_is_that_of_its_backends_and_where_none_runs_it_says_so() {
-    // Its socket has one place on a machine.
-    if !in_a_namespace() {
-        return;
-    }
-    let health = || run(&["l4", "--health-check-uds"]);
-    let (code, _, err) = health();
-    assert_eq!(code, Some(1), "{err}");
-    assert!(err.contains("nothing responds at /run/sidelb.sock"), "{err}");
-    let (up, down) = (server("one"), SocketAddr::from(([127, 0, 0, 1], free_port())));
-    for (backend, code) in [(up, 0), (down, 1)] {
-        let mut sidecar = Sidecar::l4(&[&backend.to_string()]);
-        retry("the health of its backend", || (health().0 == Some(code)).then_some(()));
-        assert_eq!(sidecar.terminate(), Some(0));
-    }
-}
-
-#[test]
 fn the_variables_of_sidelbs_image_are_enough() {
     let directory = tempfile::tempdir().unwrap();
     let program = directory.path().join("sidelb");
@@ -198,4 +145,71 @@ fn the_variables_of_sidelbs_image_are_enough() {
     let mut sidelb = Process::from(sidelb.unwrap());
     assert_eq!(retry("a word", || word(address)).1, "one");
     assert_eq!(sidelb.terminate(), Some(0));
+}
+
+/// Tests that create namespaces. `make test` skips them, and `make test-privileged` runs them.
+mod privileged {
+    use super::*;
+
+    #[test]
+    fn as_the_first_process_of_a_container_it_ends_on_sigterm() {
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+        let server = server("one");
+        let container = Command::new("unshare")
+            .args((!e2e::is_root()).then_some("--map-root-user"))
+            .args([
+                "--pid",
+                "--fork",
+                "--kill-child",
+                PROGRAM,
+                "l4",
+                &address.to_string(),
+                &server.to_string(),
+            ])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn();
+        let mut container = Process::from(container.unwrap());
+        retry("a word", || word(address));
+        let children = format!("/proc/{0}/task/{0}/children", container.id());
+        let first = std::fs::read_to_string(children).unwrap();
+        e2e::run("kill", &["-TERM", first.trim()]).unwrap();
+        assert_eq!(container.wait(), Some(0));
+    }
+
+    #[test]
+    fn a_port_below_1024_without_the_right_to_it_is_one_line() {
+        // Inside, the limit is that of the kernel, whatever that of the machine is.
+        if !in_a_namespace() {
+            return;
+        }
+        for transport in ["proto=tcp", "proto=udp"] {
+            let (code, out, err) = outcome(
+                Command::new("setpriv")
+                    .args(["--bounding-set=-net_bind_service", "--inh-caps=-net_bind_service", PROGRAM])
+                    .args(["l4", "127.0.0.1:53", "10.0.0.1:1", transport]),
+            );
+            assert_eq!(code, Some(1), "{transport}: {out}{err}");
+            let lines: Vec<&str> = err.lines().filter(|line| line.starts_with("sidecar: ")).collect();
+            assert!(lines.len() == 1 && lines[0].contains("choose a higher one"), "{transport}: {err}");
+        }
+    }
+
+    #[test]
+    fn its_health_is_that_of_its_backends_and_where_none_runs_it_says_so() {
+        // Its socket has one place on a machine.
+        if !in_a_namespace() {
+            return;
+        }
+        let health = || run(&["l4", "--health-check-uds"]);
+        let (code, _, err) = health();
+        assert_eq!(code, Some(1), "{err}");
+        assert!(err.contains("nothing responds at /run/sidelb.sock"), "{err}");
+        let (up, down) = (server("one"), SocketAddr::from(([127, 0, 0, 1], free_port())));
+        for (backend, code) in [(up, 0), (down, 1)] {
+            let mut sidecar = Sidecar::l4(&[&backend.to_string()]);
+            retry("the health of its backend", || (health().0 == Some(code)).then_some(()));
+            assert_eq!(sidecar.terminate(), Some(0));
+        }
+    }
 }
