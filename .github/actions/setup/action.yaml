@@ -1,0 +1,19 @@
+name: Set up
+description: Installs Rust and micromamba, and restores the build and tool caches.
+runs:
+  using: composite
+  steps:
+  - name: Install the Rust version of Cargo.toml
+    shell: bash
+    run: |
+      version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+      rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
+      rustup default "$version"
+  - uses: mamba-org/setup-micromamba@v2
+    with:
+      init-shell: none
+  - uses: Swatinem/rust-cache@v2
+  - uses: actions/cache@v4
+    with:
+      path: ~/.cache/sidecar-operator/tools
+      key: tools-${{ github.job }}-${{ runner.arch }}-${{ hashFiles('.ci/prebuilt', '.ci/linters.txt', '**/go.sum') }}
