@@ -80,6 +80,11 @@ podLogsDir: $RUN/log/pods
 volumePluginDir: $RUN/plugins
 syncFrequency: 10s
 END
+  # Without cgroupsPerQOS, the code that resizes pods panics, and a force-deleted pod can reach it. The gate is locked
+  # from Kubernetes 1.35 on.
+  if [[ $("$BIN/kubelet" --version) == *v1.34.* ]]; then
+    echo "featureGates: {InPlacePodVerticalScaling: false}" >>"$RUN/kubelet.yaml"
+  fi
 }
 
 write_proxy() {
