@@ -21,11 +21,11 @@ require_packages() {
   "$REPO/.ci/package" "${PACKAGES[@]}" || die "packages are missing (see above)"
 }
 
-# As images and tests are built: all of the workspace, so that its crates are compiled once.
+# Builds the sidecar exactly as `make image` does.
 require_programs() {
   SIDECAR=${BENCH_BIN:-}
   if [[ -z $SIDECAR ]]; then
-    (cd "$REPO" && cargo build --release --locked --workspace --bins >&2)
+    (cd "$REPO" && cargo build --release --locked --workspace --no-default-features --bin sidecar --bin streams --bin workload >&2)
     SIDECAR=$TARGET/$(rustc -vV | sed -n 's/^host: //p')/release
   fi
   [[ ! -d $SIDECAR ]] || SIDECAR+=/sidecar

@@ -3,6 +3,5 @@
 
 measure_webhook() {
   say "webhook: building and running its benchmark"
-  # The packages of `make test-unit`, so that their dependencies are compiled already.
   (cd "$REPO" && cargo bench --locked --profile release --workspace --bench webhook)
 }
