@@ -207,6 +207,10 @@ bench-kv: ## Measure the key-value store against Redis, groups of stores, and th
 bench-cache: ## Measure the S3 cache, with a store near by and a backend far away
 	e2e/bench/run cache
 
+.PHONY: link-order
+link-order: ## Record which functions a typical sidecar runs, so that optimised builds need less memory
+	e2e/bench/link-order
+
 .PHONY: cluster-up
 cluster-up: ## Bring up a real cluster: KUBECONFIG's, kind's, or one node on this machine
 	e2e/cluster/up
