@@ -189,7 +189,11 @@ async fn without_the_webhooks_service_only_pods_that_opted_in_wait() -> Result<(
         services.delete(&format!("{}-webhook", Operator::NAME), &DeleteParams::default()).await?;
         let outcome = async {
             let pods = ns.api::<Pod>();
-            // The API server may still have a connection.
+            // The API server may keep using an open connection, so the replicas are replaced to close it.
+            for step in ["restart", "status"] {
+                let rollout = ["-n", Operator::NAMESPACE, "rollout", step, "deployment", Operator::NAME];
+                ns.cluster.kubectl(&rollout, "").await?.accepted()?;
+            }
             eventually(SOON, "an opted-in pod is refused", async || {
                 let created = pods
                     .create(&PostParams { dry_run: true, ..PostParams::default() }, &unscheduled(true)?)
