@@ -1492,18 +1492,20 @@ spec:
                         Load balancing algorithm. LeastRequest picks two random backends and uses the one with fewer in-flight
                         requests. PeakEwma also weights that count by recent latency. RoundRobin rotates through backends.
                         Random picks a backend at random. HeaderHash hashes the value of `hashHeader` (sticky sessions) and
-                        uses LeastRequest if the header is missing. Default: LeastRequest.
+                        uses LeastRequest if the header is missing. PathHash hashes the path without its query, which suits
+                        backends that are caches. Default: LeastRequest.
                       enum:
                       - LeastRequest
                       - PeakEwma
                       - RoundRobin
                       - Random
                       - HeaderHash
+                      - PathHash
                       type: string
                     cache:
                       description: |-
-                        Caches responses in a nearby S3 bucket. Each request still goes to a backend for authorization and
-                        revalidation, unless its path is under publicPrefixes.
+                        Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. By default, each
+                        request still goes to a backend for authorization and revalidation.
                       nullable: true
                       properties:
                         addressing:
@@ -1515,8 +1517,10 @@ spec:
                           - VirtualHost
                           type: string
                         bucket:
-                          description: Name of an existing bucket in the store.
+                          description: Name of an existing bucket in the store. Required
+                            with `endpoint`.
                           maxLength: 63
+                          nullable: true
                           pattern: ^[a-z0-9][-.a-z0-9]{1,61}[a-z0-9]$
                           type: string
                         caSecret:
@@ -1544,8 +1548,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum total size of cached responses. The
-                            least recently read responses are evicted first. Default:
+                          description: 'Maximum total size of responses in the bucket.
+                            The least recently read responses are evicted first. Default:
                             100Gi.'
                           maxLength: 24
                           maximum: 999999999
@@ -1555,9 +1559,10 @@ spec:
                           x-kubernetes-int-or-string: true
                         credentialsSecret:
                           description: |-
-                            Secret with the cache's credentials. `sealKey` encrypts cached responses and must be at least 16
+                            Secret with the bucket's credentials. `sealKey` encrypts cached responses and must be at least 16
                             random bytes (`openssl rand -base64 32`); if it is missing, nothing is cached. `accessKey` and
                             `secretKey` authenticate to the store; if they are missing, the pod's web identity is used.
+                          nullable: true
                           properties:
                             name:
                               description: Name of the Secret.
@@ -1569,8 +1574,10 @@ spec:
                           - name
                           type: object
                         endpoint:
-                          description: URL of the S3-compatible store, such as `http://minio-cache.storage:9000`.
+                          description: URL of an S3-compatible store for a cache that
+                            pods share, such as `http://minio-cache.storage:9000`.
                           maxLength: 2048
+                          nullable: true
                           pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           type: string
                         fillMemory:
@@ -1578,8 +1585,8 @@ spec:
                           - {}
                           - {}
                           description: |-
-                            Total memory for responses being written to the store. A response is not cached if the store accepts
-                            it too slowly. Default: 32Mi.
+                            Memory for responses being written to the disk, and again for those being written to the bucket. A
+                            response is not cached if it is written too slowly. Default: 32Mi.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -1595,12 +1602,40 @@ spec:
                           - Bypass
                           - Allow
                           type: string
+                        local:
+                          description: The cache on local disk, whose files are not
+                            encrypted. It is enabled by default unless `bucket` is
+                            set.
+                          nullable: true
+                          properties:
+                            capacity:
+                              anyOf:
+                              - {}
+                              - {}
+                              description: |-
+                                Maximum disk space, at least 1Mi. Responses larger than half of it are not stored. 0 disables the disk
+                                tier. Default: 1Gi.
+                              maxLength: 24
+                              maximum: 999999999
+                              minimum: 0
+                              nullable: true
+                              pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              x-kubernetes-int-or-string: true
+                            directory:
+                              description: |-
+                                Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and the
+                                default is an emptyDir. In a file, the default is `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
+                              maxLength: 1024
+                              minLength: 1
+                              nullable: true
+                              type: string
+                          type: object
                         maxSize:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum size of a cached response. At most
-                            4Gi. Default: 4Gi.'
+                          description: 'Maximum size of a response in the bucket.
+                            At most 4Gi. Default: 4Gi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -1611,9 +1646,9 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Minimum size of a cached response. Smaller
-                            responses would not be served faster from the cache. Default:
-                            1Mi.'
+                          description: 'Minimum size of a response in the bucket.
+                            Smaller responses would not be served faster from there.
+                            Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -1640,16 +1675,21 @@ spec:
                           maxLength: 64
                           minLength: 1
                           type: string
+                        revalidateAfter:
+                          description: |-
+                            Time for which a client that a backend has allowed to read an object gets hits without another request
+                            to a backend. Signatures are not verified during this time, so the listener must be on a loopback
+                            address or a Unix socket, or all sites must have `awsSigv4`. At most 1h. Defaults to `0s`.
+                          maxLength: 32
+                          nullable: true
+                          pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          type: string
                         timeout:
                           description: 'Time to wait for the store''s first byte before
                             falling back to a backend. Default: 250ms.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
-                      required:
-                      - bucket
-                      - credentialsSecret
-                      - endpoint
                       type: object
                       x-kubernetes-validations:
                       - message: maxSize must be at most 4Gi, because an object is
@@ -1661,6 +1701,10 @@ spec:
                           [(has(self.maxSize) ? self.maxSize : ''4Gi'')].all(most,
                           quantity(string(least)).compareTo(quantity(string(most)))
                           <= 0))'
+                      - message: 'endpoint, bucket and credentialsSecret belong together:
+                          set all three, or none to cache only on local disk'
+                        rule: has(self.endpoint) == has(self.bucket) && has(self.bucket)
+                          == has(self.credentialsSecret)
                     downAnswer:
                       description: |-
                         Response sent when no backend can serve a request. Text is a 502, 503 or 504 with a plain-text
@@ -4135,8 +4179,8 @@ spec:
                   volumeMounts:
                     default: []
                     description: |-
-                      Pod volumes to mount in the sidecar, for Unix sockets shared with the application. A pod that lacks
-                      one of them is rejected.
+                      Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. A pod
+                      that lacks one of them is rejected.
                     items:
                       description: A pod volume mounted in the sidecar.
                       properties:
@@ -8518,18 +8562,20 @@ spec:
                         Load balancing algorithm. LeastRequest picks two random backends and uses the one with fewer in-flight
                         requests. PeakEwma also weights that count by recent latency. RoundRobin rotates through backends.
                         Random picks a backend at random. HeaderHash hashes the value of `hashHeader` (sticky sessions) and
-                        uses LeastRequest if the header is missing. Default: LeastRequest.
+                        uses LeastRequest if the header is missing. PathHash hashes the path without its query, which suits
+                        backends that are caches. Default: LeastRequest.
                       enum:
                       - LeastRequest
                       - PeakEwma
                       - RoundRobin
                       - Random
                       - HeaderHash
+                      - PathHash
                       type: string
                     cache:
                       description: |-
-                        Caches responses in a nearby S3 bucket. Each request still goes to a backend for authorization and
-                        revalidation, unless its path is under publicPrefixes.
+                        Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. By default, each
+                        request still goes to a backend for authorization and revalidation.
                       nullable: true
                       properties:
                         addressing:
@@ -8541,8 +8587,10 @@ spec:
                           - VirtualHost
                           type: string
                         bucket:
-                          description: Name of an existing bucket in the store.
+                          description: Name of an existing bucket in the store. Required
+                            with `endpoint`.
                           maxLength: 63
+                          nullable: true
                           pattern: ^[a-z0-9][-.a-z0-9]{1,61}[a-z0-9]$
                           type: string
                         caSecret:
@@ -8570,8 +8618,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum total size of cached responses. The
-                            least recently read responses are evicted first. Default:
+                          description: 'Maximum total size of responses in the bucket.
+                            The least recently read responses are evicted first. Default:
                             100Gi.'
                           maxLength: 24
                           maximum: 999999999
@@ -8581,9 +8629,10 @@ spec:
                           x-kubernetes-int-or-string: true
                         credentialsSecret:
                           description: |-
-                            Secret with the cache's credentials. `sealKey` encrypts cached responses and must be at least 16
+                            Secret with the bucket's credentials. `sealKey` encrypts cached responses and must be at least 16
                             random bytes (`openssl rand -base64 32`); if it is missing, nothing is cached. `accessKey` and
                             `secretKey` authenticate to the store; if they are missing, the pod's web identity is used.
+                          nullable: true
                           properties:
                             name:
                               description: Name of the Secret.
@@ -8595,8 +8644,10 @@ spec:
                           - name
                           type: object
                         endpoint:
-                          description: URL of the S3-compatible store, such as `http://minio-cache.storage:9000`.
+                          description: URL of an S3-compatible store for a cache that
+                            pods share, such as `http://minio-cache.storage:9000`.
                           maxLength: 2048
+                          nullable: true
                           pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           type: string
                         fillMemory:
@@ -8604,8 +8655,8 @@ spec:
                           - {}
                           - {}
                           description: |-
-                            Total memory for responses being written to the store. A response is not cached if the store accepts
-                            it too slowly. Default: 32Mi.
+                            Memory for responses being written to the disk, and again for those being written to the bucket. A
+                            response is not cached if it is written too slowly. Default: 32Mi.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -8621,12 +8672,40 @@ spec:
                           - Bypass
                           - Allow
                           type: string
+                        local:
+                          description: The cache on local disk, whose files are not
+                            encrypted. It is enabled by default unless `bucket` is
+                            set.
+                          nullable: true
+                          properties:
+                            capacity:
+                              anyOf:
+                              - {}
+                              - {}
+                              description: |-
+                                Maximum disk space, at least 1Mi. Responses larger than half of it are not stored. 0 disables the disk
+                                tier. Default: 1Gi.
+                              maxLength: 24
+                              maximum: 999999999
+                              minimum: 0
+                              nullable: true
+                              pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
+                              x-kubernetes-int-or-string: true
+                            directory:
+                              description: |-
+                                Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and the
+                                default is an emptyDir. In a file, the default is `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
+                              maxLength: 1024
+                              minLength: 1
+                              nullable: true
+                              type: string
+                          type: object
                         maxSize:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum size of a cached response. At most
-                            4Gi. Default: 4Gi.'
+                          description: 'Maximum size of a response in the bucket.
+                            At most 4Gi. Default: 4Gi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -8637,9 +8716,9 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Minimum size of a cached response. Smaller
-                            responses would not be served faster from the cache. Default:
-                            1Mi.'
+                          description: 'Minimum size of a response in the bucket.
+                            Smaller responses would not be served faster from there.
+                            Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -8666,16 +8745,21 @@ spec:
                           maxLength: 64
                           minLength: 1
                           type: string
+                        revalidateAfter:
+                          description: |-
+                            Time for which a client that a backend has allowed to read an object gets hits without another request
+                            to a backend. Signatures are not verified during this time, so the listener must be on a loopback
+                            address or a Unix socket, or all sites must have `awsSigv4`. At most 1h. Defaults to `0s`.
+                          maxLength: 32
+                          nullable: true
+                          pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                          type: string
                         timeout:
                           description: 'Time to wait for the store''s first byte before
                             falling back to a backend. Default: 250ms.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
-                      required:
-                      - bucket
-                      - credentialsSecret
-                      - endpoint
                       type: object
                       x-kubernetes-validations:
                       - message: maxSize must be at most 4Gi, because an object is
@@ -8687,6 +8771,10 @@ spec:
                           [(has(self.maxSize) ? self.maxSize : ''4Gi'')].all(most,
                           quantity(string(least)).compareTo(quantity(string(most)))
                           <= 0))'
+                      - message: 'endpoint, bucket and credentialsSecret belong together:
+                          set all three, or none to cache only on local disk'
+                        rule: has(self.endpoint) == has(self.bucket) && has(self.bucket)
+                          == has(self.credentialsSecret)
                     downAnswer:
                       description: |-
                         Response sent when no backend can serve a request. Text is a 502, 503 or 504 with a plain-text
@@ -11165,8 +11253,8 @@ spec:
                   volumeMounts:
                     default: []
                     description: |-
-                      Pod volumes to mount in the sidecar, for Unix sockets shared with the application. A pod that lacks
-                      one of them is rejected.
+                      Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. A pod
+                      that lacks one of them is rejected.
                     items:
                       description: A pod volume mounted in the sidecar.
                       properties:

@@ -1,4 +1,4 @@
-//! The S3 cache of an HTTP listener: a nearby bucket, and rules for which responses to store in it.
+//! The S3 cache of an HTTP listener: where responses are stored, and the files with the store's keys.
 
 use std::fmt;
 
@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::CacheSettings;
 
-/// A bucket that caches responses from a listener's backends, and its credential files.
+/// Caches responses from a listener's backends on local disk, in a bucket, or both.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Cache {
     #[serde(flatten)]
     pub settings: CacheSettings,
 
-    /// Prefix for all object names, so that multiple caches can share a bucket.
+    /// Prefix for all object names, so that multiple caches can share a bucket or directory.
     #[serde(default = "default_name")]
     #[schemars(length(min = 1, max = 400))]
     pub name: String,
@@ -30,8 +30,9 @@ pub struct Cache {
     #[schemars(length(min = 1, max = 1024))]
     pub secret_key_file: Option<String>,
 
-    /// File with the key that encrypts all cached objects. The key must be at least 16 bytes and the same for
-    /// all sidecars that share the cache. Nothing is cached if the file is missing.
+    /// File with the key that encrypts the bucket's objects. The key must be at least 16 bytes and the same for
+    /// all sidecars that share the cache. Required with `bucket`, which is not used while the file is missing.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 1024))]
     pub seal_key_file: String,
 

@@ -1,9 +1,9 @@
 //! Downgrades a configuration for older sidecars, which would ignore fields that they do not know.
 
 use super::{
-    AnchoredRegex, Authentication, BASE_CONFIG_VERSION, BackendSource, FieldMatchType, HttpListener,
-    HttpRoute, NEWEST_CONFIG_VERSION, PathMatch, PathMatchType, RateLimitScope, SidecarConfig, Site,
-    TcpListener, UnresolvedBackend, WeightedSource,
+    AnchoredRegex, Authentication, BASE_CONFIG_VERSION, BackendSource, BalanceAlgorithm, FieldMatchType,
+    HttpListener, HttpRoute, NEWEST_CONFIG_VERSION, PathMatch, PathMatchType, RateLimitScope, SidecarConfig,
+    Site, TcpListener, UnresolvedBackend, WeightedSource,
     identity::{http_needs_identity, tcp_needs_identity},
 };
 
@@ -29,6 +29,10 @@ const TCP_ROUTE_FALLBACK_MIN_CONFIG_VERSION: u32 = 5;
 /// configuration if one pattern does not compile.
 const FULL_RE2_MIN_CONFIG_VERSION: u32 = 5;
 
+/// The first configuration version that supports a cache on disk, `revalidateAfter` and `PathHash`. Older
+/// sidecars reject a cache without a bucket, and an unknown algorithm.
+const DISK_CACHE_MIN_CONFIG_VERSION: u32 = 5;
+
 /// A pattern that never matches, substituted for patterns that older sidecars cannot compile.
 const NEVER_MATCHING_PATTERN: &str = r"\b\B";
 
@@ -52,6 +56,9 @@ pub(super) fn required_version(config: &SidecarConfig) -> u32 {
     let features =
         captured.into_iter().chain(composite).chain(grpc).chain(aws_credentials).chain(split).chain(retry);
     let re2 = config.http.iter().any(needs_full_re2).then_some(FULL_RE2_MIN_CONFIG_VERSION);
+    let disk_cache =
+        config.http.iter().any(uses_disk_cache_features).then_some(DISK_CACHE_MIN_CONFIG_VERSION);
+    let features = features.chain(disk_cache);
     http.chain(tcp).chain(features).chain(re2).max().unwrap_or(BASE_CONFIG_VERSION)
 }
 
@@ -89,6 +96,9 @@ pub(super) fn downgrade(original: &SidecarConfig, version: u32) -> SidecarConfig
     if version < ROUTE_RETRY_MIN_CONFIG_VERSION {
         let routes = config.http.iter_mut().flat_map(|listener| &mut listener.routes);
         routes.for_each(|route| route.retry = None);
+    }
+    if version < DISK_CACHE_MIN_CONFIG_VERSION {
+        config.http.iter_mut().for_each(remove_disk_cache_features);
     }
     if version < FULL_RE2_MIN_CONFIG_VERSION {
         let patterns = config.http.iter_mut().flat_map(regex_patterns_mut);
@@ -133,6 +143,25 @@ fn required_version_for_http(listener: &HttpListener) -> u32 {
         (false, true, _) => ROUTES_MIN_CONFIG_VERSION,
         (false, false, true) => IDENTITY_MIN_CONFIG_VERSION,
         (false, false, false) => BASE_CONFIG_VERSION,
+    }
+}
+
+fn uses_disk_cache_features(listener: &HttpListener) -> bool {
+    let mut caches = listener.cache.iter().map(|cache| &cache.settings);
+    listener.settings.balance == BalanceAlgorithm::PathHash
+        || caches
+            .any(|cache| !cache.has_bucket() || cache.local.is_some() || cache.revalidate_after.is_some())
+}
+
+/// Removes the features that [`uses_disk_cache_features`] detects. This costs only cache hits.
+fn remove_disk_cache_features(listener: &mut HttpListener) {
+    listener.cache.take_if(|cache| !cache.settings.has_bucket());
+    if let Some(cache) = &mut listener.cache {
+        cache.settings.local = None;
+        cache.settings.revalidate_after = None;
+    }
+    if listener.settings.balance == BalanceAlgorithm::PathHash {
+        listener.settings.balance = BalanceAlgorithm::default();
     }
 }
 
@@ -234,6 +263,27 @@ mod tests {
             (1, downgraded.clone()),
             "downgrading must be idempotent"
         );
+    }
+
+    #[test]
+    fn downgrade_strips_disk_cache_features() {
+        let config = |mut listener: serde_json::Value| -> SidecarConfig {
+            listener["name"] = "a".into();
+            listener["sites"] = json!([]);
+            serde_json::from_value(json!({"http": [listener]})).unwrap()
+        };
+        let bucket = json!({"cache": {"endpoint": "http://a", "bucket": "abc", "sealKeyFile": "/key"}});
+        let mut both = bucket.clone();
+        both["cache"]["local"] = json!({});
+        both["cache"]["revalidateAfter"] = "1s".into();
+        for (new, old) in
+            [(json!({"cache": {}}), json!({})), (json!({"balance": "PathHash"}), json!({})), (both, bucket)]
+        {
+            let new = config(new);
+            let old = config(old);
+            assert_eq!((new.required_version(), old.required_version()), (5, 1));
+            assert_eq!((new.for_version(5), new.for_version(4)), (new, old));
+        }
     }
 
     #[test]

@@ -70,6 +70,12 @@ pub mod volumes {
     pub const CREDENTIALS: &str = "sidecar-credentials";
     pub const CREDENTIALS_PATH: &str = "/var/run/sidecar-credentials";
     pub const CREDENTIALS_SIZE: &str = "1Mi";
+    /// Volume on the node's disk for caches that name no directory. Mounted only in the sidecar.
+    pub const CACHE: &str = "sidecar-cache";
+    pub const CACHE_PATH: &str = "/var/cache/sidecar";
+    /// Environment variable that divides the cache volume among listeners, as `LISTENER=BYTES,...`. The volume
+    /// cannot grow, so these shares cap the capacities that later policy edits set.
+    pub const CACHE_SHARES_VARIABLE: &str = "SIDECAR_CACHE_SHARES";
 }
 
 /// Names used to serve AWS credentials to the pod's containers, including the standard SDK environment

@@ -13,7 +13,8 @@ pub const ACCESS_KEY_FIELD: &str = "accessKey";
 pub const SECRET_KEY_FIELD: &str = "secretKey";
 pub const ENCRYPTION_KEY_FIELD: &str = "sealKey";
 
-/// Caches responses from the listener's backends in a nearby bucket, shared by all pods of the policy.
+/// Caches responses from the listener's backends on local disk, in a bucket that all pods of the policy
+/// share, or both.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 // These CEL rules bind each size to a variable to lower their estimated cost. API servers before Kubernetes
@@ -26,15 +27,20 @@ pub const ENCRYPTION_KEY_FIELD: &str = "sealKey";
     "rule": "[self.minSize].all(least, [self.maxSize].all(most, quantity(string(least)).compareTo(quantity(string(most))) <= 0))",
     "message": "minSize must not be larger than maxSize",
     "refusedIf": "`minSize` is larger than `maxSize`",
+}), json!({
+    "rule": "has(self.endpoint) == has(self.bucket) && has(self.bucket) == has(self.credentialsSecret)",
+    "message": "endpoint, bucket and credentialsSecret belong together: set all three, or none to cache only on local disk",
+    "refusedIf": "only some of `endpoint`, `bucket` and `credentialsSecret` are set",
 })]))]
 pub struct CacheSpec {
     #[serde(flatten)]
     pub settings: CacheSettings,
 
-    /// Secret with the cache's credentials. `sealKey` encrypts cached responses and must be at least 16
+    /// Secret with the bucket's credentials. `sealKey` encrypts cached responses and must be at least 16
     /// random bytes (`openssl rand -base64 32`); if it is missing, nothing is cached. `accessKey` and
     /// `secretKey` authenticate to the store; if they are missing, the pod's web identity is used.
-    pub credentials_secret: SecretReference,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials_secret: Option<SecretReference>,
 
     /// Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]

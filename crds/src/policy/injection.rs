@@ -113,8 +113,8 @@ pub struct Injection {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<ForwardProxy>,
 
-    /// Pod volumes to mount in the sidecar, for Unix sockets shared with the application. A pod that lacks
-    /// one of them is rejected.
+    /// Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. A pod
+    /// that lacks one of them is rejected.
     #[schemars(
         length(max = MAX_VOLUME_MOUNTS),
         extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["mountPath"])
@@ -332,8 +332,9 @@ pub struct ResourceAmounts {
     /// Memory in bytes, such as `128Mi`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<Quantity>,
-    /// Local storage in bytes, such as `64Mi`, which the sidecar uses only for its log. Kubernetes limits a pod
-    /// to the sum of its containers' limits, so set a limit only if the other containers have one too.
+    /// Local storage in bytes, such as `64Mi`, for the sidecar's log. The size of a cache's emptyDir is added
+    /// to it. Kubernetes limits a pod to the sum of its containers' limits, so set a limit only if the other
+    /// containers have one too.
     #[serde(rename = "ephemeral-storage", skip_serializing_if = "Option::is_none")]
     pub ephemeral_storage: Option<Quantity>,
 }

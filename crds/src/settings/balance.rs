@@ -16,6 +16,7 @@ pub enum BalanceAlgorithm {
     RoundRobin,
     Random,
     HeaderHash,
+    PathHash,
 }
 
 /// The load balancing algorithm for connections. LeastConnections picks the backend with the fewest

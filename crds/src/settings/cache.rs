@@ -9,15 +9,30 @@ use crate::units::{BucketName, ByteSize, Duration, HttpUrl, PathPrefix};
 /// Maximum number of entries in `publicPrefixes`.
 pub const MAX_PUBLIC_PREFIXES: u32 = 64;
 
+/// Maximum value of `revalidateAfter`.
+pub const MAX_REVALIDATE_AFTER: Duration = Duration::from_secs(3600);
+
 /// Which responses are cached, and where.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CacheSettings {
-    /// URL of the S3-compatible store, such as `http://minio-cache.storage:9000`.
-    pub endpoint: HttpUrl,
+    /// The cache on local disk, whose files are not encrypted. It is enabled by default unless `bucket` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local: Option<LocalCache>,
 
-    /// Name of an existing bucket in the store.
-    pub bucket: BucketName,
+    /// Time for which a client that a backend has allowed to read an object gets hits without another request
+    /// to a backend. Signatures are not verified during this time, so the listener must be on a loopback
+    /// address or a Unix socket, or all sites must have `awsSigv4`. At most 1h. Defaults to `0s`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revalidate_after: Option<Duration>,
+
+    /// URL of an S3-compatible store for a cache that pods share, such as `http://minio-cache.storage:9000`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<HttpUrl>,
+
+    /// Name of an existing bucket in the store. Required with `endpoint`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<BucketName>,
 
     /// Signing region for requests to the store.
     #[serde(default = "default_region")]
@@ -29,20 +44,20 @@ pub struct CacheSettings {
     #[serde(default, skip_serializing_if = "is_default")]
     pub addressing: AddressingStyle,
 
-    /// Minimum size of a cached response. Smaller responses would not be served faster from the cache.
+    /// Minimum size of a response in the bucket. Smaller responses would not be served faster from there.
     #[serde(default = "default_min_size")]
     pub min_size: ByteSize,
 
-    /// Maximum size of a cached response. At most 4Gi.
+    /// Maximum size of a response in the bucket. At most 4Gi.
     #[serde(default = "default_max_size")]
     pub max_size: ByteSize,
 
-    /// Maximum total size of cached responses. The least recently read responses are evicted first.
+    /// Maximum total size of responses in the bucket. The least recently read responses are evicted first.
     #[serde(default = "default_capacity")]
     pub capacity: ByteSize,
 
-    /// Total memory for responses being written to the store. A response is not cached if the store accepts
-    /// it too slowly.
+    /// Memory for responses being written to the disk, and again for those being written to the bucket. A
+    /// response is not cached if it is written too slowly.
     #[serde(default = "default_fill_memory")]
     pub fill_memory: ByteSize,
 
@@ -66,11 +81,40 @@ pub struct CacheSettings {
 }
 
 impl CacheSettings {
-    /// Creates settings with defaults for all other fields.
-    pub fn new(endpoint: HttpUrl, bucket: BucketName) -> Self {
+    pub fn has_bucket(&self) -> bool {
+        self.bucket.is_some()
+    }
+
+    /// Returns the name of the bucket, or an empty string if there is none.
+    pub fn bucket_name(&self) -> &str {
+        self.bucket.as_ref().map_or("", BucketName::as_str)
+    }
+
+    /// Returns the store's URL for messages, or an empty string if there is no store.
+    pub fn endpoint_without_query(&self) -> &str {
+        self.endpoint.as_ref().map_or("", HttpUrl::without_query)
+    }
+
+    /// Returns the settings of the disk tier, or `None` if it is disabled. A cache with a bucket gets no disk
+    /// tier by default, because its users rely on all cached data being encrypted.
+    pub fn disk_tier(&self) -> Option<LocalCache> {
+        let local = self.local.clone().or_else(|| (!self.has_bucket()).then(LocalCache::default));
+        local.filter(|local| local.capacity.bytes() > 0)
+    }
+
+    /// Returns `revalidateAfter`, or `None` if every hit is revalidated.
+    pub fn revalidation_interval(&self) -> Option<std::time::Duration> {
+        self.revalidate_after.map(Duration::as_std).filter(|interval| !interval.is_zero())
+    }
+}
+
+impl Default for CacheSettings {
+    fn default() -> Self {
         Self {
-            endpoint,
-            bucket,
+            local: None,
+            revalidate_after: None,
+            endpoint: None,
+            bucket: None,
             region: default_region(),
             addressing: AddressingStyle::default(),
             min_size: default_min_size(),
@@ -81,6 +125,27 @@ impl CacheSettings {
             public_prefixes: Vec::new(),
             kms_objects: KmsObjectPolicy::default(),
         }
+    }
+}
+
+/// The disk tier of a cache.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LocalCache {
+    /// Maximum disk space, at least 1Mi. Responses larger than half of it are not stored. 0 disables the disk
+    /// tier.
+    pub capacity: ByteSize,
+
+    /// Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and the
+    /// default is an emptyDir. In a file, the default is `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub directory: Option<String>,
+}
+
+impl Default for LocalCache {
+    fn default() -> Self {
+        Self { capacity: ByteSize::gibibytes(1), directory: None }
     }
 }
 

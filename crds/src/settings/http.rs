@@ -109,8 +109,8 @@ pub struct HttpListener<F: SettingsTypes> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authentication: Option<F::Authentication>,
 
-    /// Caches responses in a nearby S3 bucket. Each request still goes to a backend for authorization and
-    /// revalidation, unless its path is under publicPrefixes.
+    /// Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. By default, each
+    /// request still goes to a backend for authorization and revalidation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<F::Cache>,
 }
@@ -155,7 +155,8 @@ pub struct HttpSettings {
     /// Load balancing algorithm. LeastRequest picks two random backends and uses the one with fewer in-flight
     /// requests. PeakEwma also weights that count by recent latency. RoundRobin rotates through backends.
     /// Random picks a backend at random. HeaderHash hashes the value of `hashHeader` (sticky sessions) and
-    /// uses LeastRequest if the header is missing.
+    /// uses LeastRequest if the header is missing. PathHash hashes the path without its query, which suits
+    /// backends that are caches.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     pub balance: BalanceAlgorithm,

@@ -49,7 +49,9 @@ pub use backend::{BackendSettings, MAX_WEIGHT};
 pub use balance::{
     BackendLimits, BalanceAlgorithm, L4BalanceAlgorithm, OutlierDetection, TrafficDistribution,
 };
-pub use cache::{AddressingStyle, CacheSettings, KmsObjectPolicy, MAX_PUBLIC_PREFIXES};
+pub use cache::{
+    AddressingStyle, CacheSettings, KmsObjectPolicy, LocalCache, MAX_PUBLIC_PREFIXES, MAX_REVALIDATE_AFTER,
+};
 pub use check_types::{TCP_CHECK_TYPES, UDP_CHECK_TYPES, join_with_or};
 pub use dns::{DnsBackend, DnsGrouping, DnsRecordType};
 pub use expression::AnchoredRegex;

@@ -36,6 +36,11 @@ async fn rejects_invalid_http_and_injection_settings() -> anyhow::Result<()> {
     };
     let cases = [
         ("unknown field", format!("{POLICY_HEADER}spec: {{htp: []}}"), "spec.htp"),
+        (
+            "cache endpoint without a bucket",
+            http_policy(&listener_yaml("a", "9000", SITE, ", cache: {endpoint: 'http://store'}")),
+            "set all three",
+        ),
         ("port 0", http_policy(&listener_yaml("a", "0", SITE, "")), "spec.http[0].port"),
         ("port 70000", http_policy(&listener_yaml("a", "70000", SITE, "")), "spec.http[0].port"),
         ("admin port", http_policy(&listener_yaml("a", "15470", SITE, "")), "choose another"),

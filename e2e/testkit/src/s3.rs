@@ -46,6 +46,10 @@ pub enum Fault {
     RejectWrites(u16, &'static str),
     /// Fails this many writes of cache index objects with 503 `SlowDown`.
     RejectCacheIndexWrites(u32),
+    /// Accepts the ETag in the `If-Match` of a PUT only without quotes, as some versions of Ceph do.
+    BareIfMatch,
+    /// Fails every PUT that has `If-Match` with 412.
+    RejectIfMatch,
     /// Fails DELETE requests with 403 `AccessDenied`.
     RejectDeletes,
     /// Responds with 500 and an infinite body.
@@ -239,7 +243,12 @@ async fn put_object(state: &Mutex<MockS3State>, object: &str, request: Request<I
     if state.fault == Some(Fault::NoConditionalWrites) && (if_none_match.is_some() || if_match.is_some()) {
         return error_response(501, "NotImplemented");
     }
-    if if_none_match.is_some() && etag.is_some() || if_match.is_some() && if_match != etag {
+    let expected = match state.fault {
+        Some(Fault::BareIfMatch) => etag.as_deref().map(|etag| etag.trim_matches('"')),
+        Some(Fault::RejectIfMatch) => None,
+        _ => etag.as_deref(),
+    };
+    if if_none_match.is_some() && etag.is_some() || if_match.is_some() && if_match.as_deref() != expected {
         return error_response(412, "PreconditionFailed");
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();

@@ -15,6 +15,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import boto3
@@ -190,8 +191,7 @@ def tables(endpoint: str) -> Any:
     return ds.dataset(f"{BUCKET}/tables", filesystem=files, format="parquet")
 
 
-def highest_by_duckdb(endpoint: str) -> list[tuple[int, int]]:
-    """The highest number of each file."""
+def connect_duckdb(endpoint: str) -> Any:
     extension = next(pathlib.Path(duckdb_extension_httpfs.__file__).parent.glob("extensions/*/*"))
     # It gets others from the internet otherwise.
     db = duckdb.connect(config={"autoinstall_known_extensions": False})
@@ -201,8 +201,75 @@ def highest_by_duckdb(endpoint: str) -> list[tuple[int, int]]:
         f"CREATE SECRET (TYPE s3, KEY_ID '{USER}', SECRET '{PASSWORD}', REGION '{REGION}', "
         f"ENDPOINT '{address}', URL_STYLE 'path', USE_SSL false)"
     )
+    return db
+
+
+def highest_by_duckdb(endpoint: str) -> list[tuple[int, int]]:
+    """The highest number of each file."""
     files = f"s3://{BUCKET}/tables/*.parquet"
-    return db.execute(f"SELECT number, max(random) FROM '{files}' GROUP BY number ORDER BY number").fetchall()
+    query = f"SELECT number, max(random) FROM '{files}' GROUP BY number ORDER BY number"
+    return connect_duckdb(endpoint).execute(query).fetchall()
+
+
+def wait_until_cacheable() -> None:
+    """Waits until all objects written so far are old enough to be cached."""
+    admin.put_object(Bucket=BUCKET, Key="marker", Body=b"a")
+    s3 = clients.s3(THROUGH.split(",")[0], USER, PASSWORD)
+    end = time.monotonic() + DEADLINE
+    while "stored" not in state(s3.get_object(Bucket=BUCKET, Key="marker")):
+        assert time.monotonic() < end, "nothing is stored"
+        time.sleep(0.2)
+
+
+def duckdb_saves_origin_bytes() -> None:
+    db = connect_duckdb(DIRECT)
+    for number in range(4):
+        rows = f"SELECT {number} AS number, random() AS random, random() AS other FROM range(500000)"
+        db.execute(f"COPY ({rows}) TO 's3://{BUCKET}/tables/{number}.parquet'")
+    wait_until_cacheable()
+    results: list[Any] = []
+    first, second = [sent_by_origin(lambda: results.append(highest_by_duckdb(THROUGH))) for _ in range(2)]
+    assert results == [highest_by_duckdb(DIRECT)] * 2
+    assert second <= first / 100, (first, second)
+
+
+def duckdb_sends_only_listings() -> None:
+    duckdb_saves_origin_bytes()
+    results = "sidecar_http_cache_requests_total"
+    before = count(results) - count(results, 'result="Fresh"')
+    highest_by_duckdb(THROUGH)
+    forwarded = count(results) - count(results, 'result="Fresh"') - before
+    assert forwarded == 1, forwarded
+
+
+def pods_share_one_download() -> None:
+    """THROUGH lists the sidecars of several pods, and ADMIN belongs to the cache behind them."""
+    body = pattern(24 * MIB)
+    pods = [clients.s3(url, USER, PASSWORD) for url in THROUGH.split(",")]
+    for key in ["whole", "parts"]:
+        admin.put_object(Bucket=BUCKET, Key=key, Body=body)
+    wait_until_cacheable()
+
+    def download(key: str, pod: Any) -> bool:
+        # The Host header is part of the cache key, and real pods all use the same one.
+        pod.meta.events.register("before-sign.s3", use_common_host, unique_id="host")
+        received = io.BytesIO()
+        threshold = len(body) + 1 if key == "whole" else 8 * MIB
+        pod.download_fileobj(BUCKET, key, received, Config=TransferConfig(multipart_threshold=threshold))
+        return received.getvalue() == body
+
+    def download_everywhere(key: str) -> None:
+        with ThreadPoolExecutor(len(pods)) as pool:
+            assert all(pool.map(functools.partial(download, key), pods))
+
+    for key in ["whole", "parts"]:
+        sent = sent_by_origin(functools.partial(download_everywhere, key))
+        assert sent <= 1.3 * len(body), (key, sent / len(body))
+
+
+def use_common_host(request: Any, **_: Any) -> None:
+    del request.headers["Host"]
+    request.headers["Host"] = "localhost:9000"
 
 
 def columns_of_many_files_are_stored() -> None:
@@ -245,11 +312,11 @@ def sent_by_origin(read: Callable[[], Any]) -> float:
     return count("sidecar_http_received_bytes_total") - before
 
 
-def count(name: str) -> float:
-    """The sum of a metric's series."""
+def count(name: str, label: str = "") -> float:
+    """The sum of a metric's series that have this label."""
     with urllib.request.urlopen(f"{ADMIN}/metrics") as page:
         series = [line for line in page.read().decode().splitlines() if line.startswith(name + "{")]
-    return sum(float(line.split()[-1]) for line in series)
+    return sum(float(line.split()[-1]) for line in series if label in line)
 
 
 CHECKS = [
@@ -262,6 +329,9 @@ CHECKS = [
     downloads_of_programs_come_from_the_store,
     columns_of_many_files_are_stored,
     columns_of_many_files_come_from_the_store,
+    duckdb_saves_origin_bytes,
+    duckdb_sends_only_listings,
+    pods_share_one_download,
 ]
 if not CHECK.endswith("_come_from_the_store"):
     admin.create_bucket(Bucket=BUCKET)

@@ -48,6 +48,32 @@ fn program_downloads_are_cached_across_pods() -> Result<()> {
     origin.with_fresh_sidecar().run_check("cached.py", "downloads_of_programs_come_from_the_store")
 }
 
+#[test]
+fn disk_cache_enforces_user_permissions() -> Result<()> {
+    let origin = OriginFixture::start_cached_on_disk("disk", "")?;
+    origin.run_check("cached.py", "each_user_gets_what_he_may")?;
+    origin.run_check("cached.py", "what_was_written_elsewhere_is_seen_at_once")
+}
+
+#[test]
+fn duckdb_second_run_comes_from_disk() -> Result<()> {
+    OriginFixture::start_cached_on_disk("duckdb", "")?.run_check("cached.py", "duckdb_saves_origin_bytes")
+}
+
+#[test]
+fn duckdb_second_run_sends_only_listings() -> Result<()> {
+    OriginFixture::start_cached_on_disk("grants", "revalidateAfter: 1h")?
+        .run_check("cached.py", "duckdb_sends_only_listings")
+}
+
+#[test]
+fn four_pods_fetch_cold_object_once() -> Result<()> {
+    let origin = OriginFixture::start_cached_on_disk("deployment", "")?;
+    let pods = [(); 4].map(|()| origin.start_client_sidecar());
+    let urls = pods.each_ref().map(|pod| format!("http://{}", pod.address)).join(",");
+    origin.run_check_through(&urls, "cached.py", "pods_share_one_download")
+}
+
 #[tokio::test]
 async fn sdk_checksums_verify_on_cache_hits() -> Result<()> {
     let origin = tokio::task::spawn_blocking(OriginFixture::shared_cached).await?;

@@ -71,6 +71,32 @@ impl OriginFixture {
         Ok(Self { address: sidecar.address, sidecar, listener_config: configuration, minio })
     }
 
+    /// Like [`start`](Self::start), with a cache on disk that has the additional YAML fields `cache_fields`.
+    pub(crate) fn start_cached_on_disk(name: &str, cache_fields: &str) -> Result<Self> {
+        let minio = start_minio(name)?;
+        let directory = data_dir(&format!("{name}-cache"));
+        if directory.exists() {
+            fs::remove_dir_all(&directory)?;
+        }
+        let configuration = format!(
+            "cache: {{local: {{directory: '{}'}}, timeout: 5s, {cache_fields}}}\n  \
+             sites: [{{name: only, backends: [{{addresses: ['{}']}}]}}]\n",
+            directory.display(),
+            minio.address,
+        );
+        let sidecar = Sidecar::with_config(|port| with_port(&configuration, port));
+        Ok(Self { address: sidecar.address, sidecar, listener_config: configuration, minio })
+    }
+
+    /// Starts a pod's sidecar, which uses this fixture's sidecar as its cache Deployment.
+    pub(crate) fn start_client_sidecar(&self) -> Sidecar {
+        let configuration = format!(
+            "balance: PathHash\n  sites: [{{name: only, backends: [{{addresses: ['{}']}}]}}]\n",
+            self.address
+        );
+        Sidecar::with_config(|port| with_port(&configuration, port))
+    }
+
     /// Replaces the sidecar with a fresh one, to simulate another pod. It uses the same port, as all pods of
     /// a policy do.
     pub(crate) fn with_fresh_sidecar(self) -> Self {
@@ -90,12 +116,16 @@ impl OriginFixture {
 
     /// Runs the named check of a Python script in this directory.
     pub(crate) fn run_check(&self, script: &str, check: &str) -> Result<()> {
+        self.run_check_through(&self.sidecar_url(), script, check)
+    }
+
+    /// Like [`run_check`](Self::run_check), with clients that connect to `sidecar_url`.
+    pub(crate) fn run_check_through(&self, sidecar_url: &str, script: &str, check: &str) -> Result<()> {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/s3").join(script);
-        let sidecar_url = self.sidecar_url();
         let minio_url = self.minio_url();
         let admin = format!("http://{}", self.sidecar.admin_address);
         let output =
-            run_python(&script, &[check, &sidecar_url, &minio_url, Minio::USER, Minio::PASSWORD, &admin])?;
+            run_python(&script, &[check, sidecar_url, &minio_url, Minio::USER, Minio::PASSWORD, &admin])?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{check}: {stderr}\nthe sidecar's log:\n{}", self.sidecar.log());
         Ok(())

@@ -2,6 +2,7 @@
 
 mod admission;
 mod balancing;
+mod cache;
 mod configuration;
 mod credentials;
 mod databases;

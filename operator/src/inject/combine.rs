@@ -11,6 +11,8 @@ use crds::{
 };
 use kube::ResourceExt;
 
+use super::cache;
+
 /// A listener that was skipped because it conflicts with the policies merged before it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerConflict {
@@ -66,7 +68,7 @@ fn merge_listeners(
 }
 
 /// Checks whether the listener `new` can be added to `spec`, and returns the reason if it conflicts. If there
-/// is no conflict and it listens on a Unix socket, adds the socket's volume mount to `spec`.
+/// is no conflict, adds the volume mounts for its Unix socket and its cache to `spec`.
 fn prepare_listener(
     spec: &mut SidecarPolicySpec,
     addition: &SidecarPolicy,
@@ -90,20 +92,24 @@ fn prepare_listener(
     if store.is_some_and(|store| [store.port, KV_PEERS_PORT].contains(&new.port)) {
         return Some("the key-value store uses the same port".to_owned());
     }
-    let ListenAddress::Unix(socket) = new.address else { return None };
-    let mounts = &mut spec.injection.volume_mounts;
-    let needed =
-        addition.spec.injection.volume_mounts.iter().find(|mount| socket.starts_with(&mount.mount_path))?;
-    match mounts.iter().find(|mount| mount.mount_path == needed.mount_path) {
-        Some(mount) if mount.name != needed.name => {
-            Some(format!("volume {} is mounted at {}", mount.name, mount.mount_path))
-        }
-        Some(_) => None,
-        None => {
-            mounts.push(needed.clone());
-            None
+    let socket_mount = addition.spec.injection.volume_mounts.iter().find(
+        |mount| matches!(new.address, ListenAddress::Unix(socket) if socket.starts_with(&mount.mount_path)),
+    );
+    let http = addition.spec.http.iter().find(|listener| listener.name == new.name);
+    let cache_mount = http.and_then(|listener| cache::mount_for(&addition.spec, listener));
+    let mut mounts = spec.injection.volume_mounts.clone();
+    for (needed, is_for_cache) in [(socket_mount, false), (cache_mount, true)] {
+        let Some(needed) = needed else { continue };
+        match mounts.iter().find(|mount| mount.mount_path == needed.mount_path) {
+            Some(mount) if mount.name != needed.name || is_for_cache && mount.read_only => {
+                return Some(format!("volume {} is mounted at {}", mount.name, mount.mount_path));
+            }
+            Some(_) => {}
+            None => mounts.push(needed.clone()),
         }
     }
+    spec.injection.volume_mounts = mounts;
+    None
 }
 
 #[cfg(test)]

@@ -32,6 +32,12 @@ pub enum InjectError {
     InvalidResources { problem: String },
 
     #[error(
+        "the cache of listener {listener} uses the directory {directory}, which is not in a writable volume: add one to \
+         spec.injection.volumeMounts, or remove cache.local.directory to use an emptyDir"
+    )]
+    CacheDirectoryNotMounted { listener: String, directory: String },
+
+    #[error(
         "spec.injection.volumeMounts of policy {policy} mounts volume {volume}, which the pod does not have: add a volume of \
          that name to the pod, such as an emptyDir, or remove the mount from the policy"
     )]

@@ -1,4 +1,4 @@
-//! The per-container CPU and memory range that a namespace's LimitRanges allow. The sidecar's defaults are
+//! The per-container CPU, memory and storage range that a namespace's LimitRanges allow. The sidecar's defaults are
 //! clamped to it. Explicit values outside it are rejected here, because the API server's error would not
 //! mention the sidecar.
 
@@ -21,6 +21,9 @@ pub struct LimitRange {
     /// In bytes.
     #[serde(skip_serializing_if = "ResourceRange::is_unbounded")]
     memory: ResourceRange,
+    /// Ephemeral storage, in bytes.
+    #[serde(skip_serializing_if = "ResourceRange::is_unbounded")]
+    storage: ResourceRange,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -46,8 +49,11 @@ const BYTE: ResourceUnit =
     ResourceUnit { thousandths: 1_000, suffixes: &[(1 << 20, "Mi"), (1_000_000, "M"), (1, "")] };
 
 impl LimitRange {
-    pub(super) const UNBOUNDED: Self =
-        Self { cpu: ResourceRange { min: None, max: None }, memory: ResourceRange { min: None, max: None } };
+    pub(super) const UNBOUNDED: Self = Self {
+        cpu: ResourceRange::UNBOUNDED,
+        memory: ResourceRange::UNBOUNDED,
+        storage: ResourceRange::UNBOUNDED,
+    };
 
     /// Returns `None` if the LimitRange sets no minimum or maximum for containers.
     pub fn parse(range: v1::LimitRange) -> Option<Self> {
@@ -59,7 +65,11 @@ impl LimitRange {
                 };
                 ResourceRange::new(amount(&limit.min).as_ref(), amount(&limit.max).as_ref(), unit)
             };
-            Self { cpu: range("cpu", MILLICORE), memory: range("memory", BYTE) }
+            Self {
+                cpu: range("cpu", MILLICORE),
+                memory: range("memory", BYTE),
+                storage: range("ephemeral-storage", BYTE),
+            }
         });
         ranges.reduce(Self::intersect).filter(|range| !range.is_unbounded())
     }
@@ -67,13 +77,18 @@ impl LimitRange {
     /// Returns the range that satisfies both `self` and `other`.
     #[must_use]
     pub fn intersect(self, other: Self) -> Self {
-        Self { cpu: self.cpu.intersect(other.cpu), memory: self.memory.intersect(other.memory) }
+        Self {
+            cpu: self.cpu.intersect(other.cpu),
+            memory: self.memory.intersect(other.memory),
+            storage: self.storage.intersect(other.storage),
+        }
     }
 
     /// Lowers the CPU and memory maximums to the limits that the administrator set in `bounds`.
     pub(super) fn restrict_to(self, bounds: &SidecarBounds) -> Self {
         let cpu = ResourceRange::new(None, bounds.max_cpu.as_ref(), MILLICORE);
-        self.intersect(Self { cpu, memory: ResourceRange::new(None, bounds.max_memory.as_ref(), BYTE) })
+        let memory = ResourceRange::new(None, bounds.max_memory.as_ref(), BYTE);
+        self.intersect(Self { cpu, memory, ..Self::UNBOUNDED })
     }
 
     pub(super) fn is_unbounded(&self) -> bool {
@@ -92,7 +107,11 @@ impl LimitRange {
 
     /// Fails if the API server would reject the sidecar container's resources.
     pub(super) fn check(self, sidecar: &Value) -> Result<(), InjectError> {
-        for (resource, range, unit) in [("cpu", self.cpu, MILLICORE), ("memory", self.memory, BYTE)] {
+        for (resource, range, unit) in [
+            ("cpu", self.cpu, MILLICORE),
+            ("memory", self.memory, BYTE),
+            ("ephemeral-storage", self.storage, BYTE),
+        ] {
             for kind in ["requests", "limits"] {
                 let amount = sidecar.get("resources").and_then(|all| all.get(kind)?.get(resource)?.as_str());
                 let Some(amount) = amount.and_then(|text| text.parse().ok()) else { continue };
@@ -108,6 +127,8 @@ impl LimitRange {
 }
 
 impl ResourceRange {
+    const UNBOUNDED: Self = Self { min: None, max: None };
+
     fn new(min: Option<&Quantity>, max: Option<&Quantity>, unit: ResourceUnit) -> Self {
         let to_u64 = |amount: u128| u64::try_from(amount).ok();
         Self {
@@ -167,6 +188,7 @@ mod tests {
         let expected = LimitRange {
             cpu: ResourceRange { min: Some(100), max: Some(2000) },
             memory: ResourceRange { min: Some(64_000_000), max: Some(200_000_000) },
+            storage: ResourceRange::UNBOUNDED,
         };
         assert_eq!(actual, Some(expected));
     }

@@ -37,6 +37,10 @@ pub struct PodProfile {
     /// A quota rejects containers without a CPU limit.
     #[serde(skip_serializing_if = "is_false")]
     pub(super) needs_cpu_limit: bool,
+    /// A container limits its ephemeral storage. The kubelet then caps the whole pod, including its emptyDirs,
+    /// at the sum of all containers' limits.
+    #[serde(skip_serializing_if = "is_false")]
+    pub(super) has_storage_limit: bool,
     /// Per-container resource range imposed by LimitRanges.
     #[serde(skip_serializing_if = "LimitRange::is_unbounded")]
     pub(super) limit_range: LimitRange,
@@ -67,6 +71,7 @@ impl PodProfile {
             cpu_of_pod,
             memory_of_pod,
             needs_cpu_limit: platform.needs_cpu_limit,
+            has_storage_limit: has_storage_limit(pod),
             limit_range: platform.limit_range,
             node_selector: node_selector(pod),
         }
@@ -96,6 +101,12 @@ pub(super) fn node_selector(pod: &PodView<'_>) -> BTreeMap<String, String> {
         labels.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect();
     let length: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
     if length > MAX_NODE_SELECTOR_BYTES { BTreeMap::new() } else { labels }
+}
+
+fn has_storage_limit(pod: &PodView<'_>) -> bool {
+    let containers = pod.init_containers().iter().chain(pod.containers());
+    let mut user_containers = containers.filter(|container| name(container) != SIDECAR_CONTAINER);
+    user_containers.any(|container| container.pointer("/resources/limits/ephemeral-storage").is_some())
 }
 
 /// Returns `true` if the pod would be in the Guaranteed QoS class without the sidecar.

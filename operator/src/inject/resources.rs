@@ -5,14 +5,14 @@ use std::fmt;
 
 use crds::{
     names::annotations,
-    policy::{ResourceAmounts, Resources, SidecarPolicy, SidecarPolicySpec},
+    policy::{CacheSpec, ResourceAmounts, Resources, SidecarPolicy, SidecarPolicySpec},
     units::{ByteSize, Quantity},
 };
 use kube::ResourceExt;
 use serde_json::{Map, Value};
 
 use super::{
-    InjectError, bounds::SidecarBounds, limit_range::LimitRange, overrides::PodOverrides,
+    InjectError, bounds::SidecarBounds, cache::CacheVolume, limit_range::LimitRange, overrides::PodOverrides,
     pod_profile::PodProfile,
 };
 
@@ -28,8 +28,12 @@ const MIN_KV_HEADROOM_MIB: u64 = 32;
 const DEFAULT_KV_HEADROOM_MIB: u64 = 64;
 /// Memory that an S3 cache needs, as a multiple of its `fillMemory` setting: 1 for filling the cache, plus
 /// 1.5 for each of two response bodies buffered for slow clients. At least 64 such bodies are always allowed.
+/// A disk tier needs as much again, for fills, its index and pages that are not written back yet.
 const S3_CACHE_FILL_MEMORY_MULTIPLIER: u64 = 4;
 const MIN_S3_CACHE_FILL_MEMORY_MIB: u64 = 32;
+/// Ephemeral storage for the sidecar's log, if a cache makes a limit necessary. The kubelet keeps 50 MiB of
+/// logs by default.
+const DEFAULT_LOG_STORAGE_MIB: u64 = 64;
 /// Maximum number of sidecar worker threads. More would only waste memory.
 const MAX_THREADS: u128 = 64;
 
@@ -146,11 +150,27 @@ impl SidecarResources {
             storage_request: quantity(storage_request),
             storage_limit: quantity(storage_limit),
         };
+        if let Some(volume) = CacheVolume::for_policy(&policy.spec) {
+            resources.add_cache_volume(volume.size_mib(), profile)?;
+        }
         if profile.guaranteed {
             resources.cpu_request.clone_from(&resources.cpu_limit);
             resources.memory_request.clone_from(&resources.memory_limit);
         }
         Ok(resources)
+    }
+
+    /// Adds the cache's emptyDir to the ephemeral storage. A limit is set only if the pod already has one,
+    /// because it would otherwise cap the application's storage too.
+    fn add_cache_volume(&mut self, size_mib: u64, profile: &PodProfile) -> Result<(), InjectError> {
+        let to_mib = |quantity: &Quantity| quantity.ceil().div_ceil(1 << 20);
+        let with_volume = |mib: u128| parse_quantity(&format!("{}Mi", mib + u128::from(size_mib)));
+        let request = self.storage_request.as_ref().map_or(0, to_mib);
+        let default_limit = profile.has_storage_limit.then(|| request.max(DEFAULT_LOG_STORAGE_MIB.into()));
+        let limit = self.storage_limit.as_ref().map(to_mib).or(default_limit);
+        self.storage_request = Some(with_volume(request)?);
+        self.storage_limit = limit.map(with_volume).transpose()?;
+        Ok(())
     }
 
     /// Returns the number of data plane threads: the CPU limit, rounded up. `None` leaves the sidecar's
@@ -217,8 +237,10 @@ fn resolve_memory(
         None => {
             let store = policy.kv.as_ref().map_or(0, |kv| mebibytes(&kv.max_size) + DEFAULT_KV_HEADROOM_MIB);
             let caches = policy.http.iter().filter_map(|listener| listener.cache.as_ref());
-            let fills =
-                caches.map(|cache| mebibytes(&cache.settings.fill_memory).max(MIN_S3_CACHE_FILL_MEMORY_MIB));
+            let fills = caches.map(|CacheSpec { settings, .. }| {
+                let tiers = u64::from(settings.has_bucket()) + u64::from(settings.disk_tier().is_some());
+                tiers * mebibytes(&settings.fill_memory).max(MIN_S3_CACHE_FILL_MEMORY_MIB)
+            });
             let desired =
                 store.max(DEFAULT_MEMORY_LIMIT_MIB) + fills.sum::<u64>() * S3_CACHE_FILL_MEMORY_MULTIPLIER;
             let min = match &policy.kv {

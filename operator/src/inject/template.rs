@@ -19,6 +19,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     InjectError, InjectSettings, PlatformInfo,
+    cache::{self, CacheVolume},
     captured::{self, HostCapturePlan},
     credentials, files,
     overrides::PodOverrides,
@@ -227,6 +228,14 @@ impl SidecarTemplate {
             added.push((volumes::CREDENTIALS, credentials::credentials_volume()));
             if let Some(variables) = container["env"].as_array_mut() {
                 variables.extend(credentials::env_vars());
+            }
+        }
+        cache::check_directories(&policy.spec)?;
+        if let Some(cache) = CacheVolume::for_policy(&policy.spec) {
+            add_mount(&mut container, volumes::CACHE, volumes::CACHE_PATH, false);
+            added.push((volumes::CACHE, cache.volume()));
+            if let Some(variables) = container["env"].as_array_mut() {
+                variables.push(cache.env_var());
             }
         }
         let secrets = SecretRefs::from_policy(policy);

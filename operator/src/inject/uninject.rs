@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Volumes that an injection may add.
-const INJECTED_VOLUMES: [&str; 7] = [
+const INJECTED_VOLUMES: [&str; 8] = [
     volumes::CONFIG,
     volumes::TOKEN,
     volumes::STATE,
@@ -23,6 +23,7 @@ const INJECTED_VOLUMES: [&str; 7] = [
     volumes::FILES,
     volumes::FILE_SOURCES,
     volumes::CREDENTIALS,
+    volumes::CACHE,
 ];
 
 /// Returns the pod as it was before injection.

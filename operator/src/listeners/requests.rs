@@ -3,7 +3,8 @@
 use crds::{
     config::{
         ApiKeys, ApiKeysFile, ApiKeysSettings, Authentication, AwsCredentials, AwsKeyFiles, AwsSigv4, Cache,
-        HeadersFile, Jwks, JwksFile, Jwt, Oidc, OidcClientFiles, PasswordsFile, TraceExport, Tracing,
+        HeadersFile, Jwks, JwksFile, Jwt, LocalCache, Oidc, OidcClientFiles, PasswordsFile, TraceExport,
+        Tracing,
     },
     names::{aws, policy_label, volumes},
     policy::{
@@ -84,13 +85,18 @@ pub(super) fn convert_cache<'a>(
     policy: &str,
     secrets: &mut SecretRefs<'a>,
 ) -> Cache {
-    let mut file = |key| secrets.optional_file(&spec.credentials_secret.name, key);
+    let secret = spec.credentials_secret.as_ref();
+    let mut file = |key| secret.map(|secret| secrets.optional_file(&secret.name, key));
+    let mut settings = spec.settings.clone();
+    if let Some(disk) = settings.disk_tier().filter(|disk| disk.directory.is_none()) {
+        settings.local = Some(LocalCache { directory: Some(volumes::CACHE_PATH.to_owned()), ..disk });
+    }
     Cache {
-        settings: spec.settings.clone(),
+        settings,
         name: format!("sidecar.{namespace}.{}", policy_label(policy)),
-        access_key_file: Some(file(ACCESS_KEY_FIELD)),
-        secret_key_file: Some(file(SECRET_KEY_FIELD)),
-        seal_key_file: file(ENCRYPTION_KEY_FIELD),
+        access_key_file: file(ACCESS_KEY_FIELD),
+        secret_key_file: file(SECRET_KEY_FIELD),
+        seal_key_file: file(ENCRYPTION_KEY_FIELD).unwrap_or_default(),
         ca_file: spec.ca_secret.as_ref().map(|secret| secrets.require_ca_file(secret)),
         inline_keys: None,
     }

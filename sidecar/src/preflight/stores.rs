@@ -10,7 +10,7 @@ use sidecar_s3_cache::{Cache, CacheStoreMetrics};
 pub async fn check(text: &str, config: &RuntimeConfig) -> Vec<Problem> {
     let probes = config.listeners_with_views().filter_map(|(view, listener)| {
         let ValidatedListener::Http(http) = listener else { return None };
-        let settings = http.cache.as_ref()?;
+        let settings = http.cache.as_ref().filter(|cache| cache.settings.has_bucket())?;
         let path = format!("{}.cache", view.field_path());
         Some(async move { probe(settings).await.err().map(|problem| problem.with_path_prefix(&path)) })
     });
@@ -21,8 +21,8 @@ pub async fn check(text: &str, config: &RuntimeConfig) -> Vec<Problem> {
 
 async fn probe(settings: &Settings) -> Result<(), Problem> {
     let cache = Cache::open(settings, &CacheStoreMetrics::default())?;
-    let bucket = settings.settings.bucket.as_str();
-    let endpoint = settings.settings.endpoint.without_query();
+    let bucket = settings.settings.bucket_name();
+    let endpoint = settings.settings.endpoint_without_query();
     cache.check_store_access().await.map_err(|error| {
         let Problem { message, remedy, .. } = Problem::from(&error);
         Problem::new(format!("bucket {bucket} at {endpoint}: {message}"), remedy)

@@ -13,7 +13,7 @@ use sidecar_core::{
 use sidecar_http_balancer::{CacheRegistry, CredentialStores, HttpChallenge, SharedServices};
 use sidecar_kv_server as kv;
 use sidecar_net::{ListenerEndpoint, problem::ok_or_record, tls::TlsStore};
-use sidecar_s3_cache::{Cache, credentials};
+use sidecar_s3_cache::{Cache, DiskSettings, credentials};
 use tokio::{runtime::Builder, sync::watch};
 
 use super::parts::ListenerBuilder;
@@ -49,6 +49,7 @@ pub fn validate_files(text: &str, config: &RuntimeConfig) -> io::Result<Vec<Prob
         let without_cache = match listener {
             ValidatedListener::Http(http) => http.cache.as_ref().map(|cache| {
                 ok_or_record(&mut listener_problems, "cache", Cache::validate(cache));
+                ok_or_record(&mut listener_problems, "cache", DiskSettings::resolve(cache, &http.name));
                 // Leave out the cache, since opening it would connect to its store.
                 ValidatedListener::Http(HttpListener { cache: None, ..HttpListener::clone(http) }.into())
             }),

@@ -100,7 +100,7 @@ metadata: {name: everything}
 spec:
   capture: Redirect
   http:
-  - {name: low, port: 80, sites: [{name: main, backends: [{addresses: ['10.0.0.1:80']}]}]}
+  - {name: low, port: 80, cache: {}, sites: [{name: main, backends: [{addresses: ['10.0.0.1:80']}]}]}
   - {name: api, hostnames: [api.example.com], port: 443}
   - {name: db, service: {name: db, port: 8080}}
   kv: {}

@@ -1,5 +1,6 @@
 //! Table-driven, golden and property tests for injection.
 
+mod cache;
 mod container_settings;
 mod credentials;
 mod edge_cases;

@@ -1,6 +1,6 @@
 //! The S3 operations used by the cache. Each is a single request, and its errors suggest a remedy.
 
-use std::{ops::Range, time::Duration};
+use std::{ops::Range, sync::OnceLock, time::Duration};
 
 use aws_sdk_s3::{
     Client,
@@ -43,6 +43,18 @@ pub(super) struct Bucket {
     pub(super) legacy_prefix: String,
     /// Key prefix of the metadata objects through which sidecars coordinate.
     metadata_prefix: String,
+    /// Set once a conditional write has shown which form the store accepts.
+    if_match_form: OnceLock<IfMatchForm>,
+}
+
+/// The form in which a store accepts an ETag in the `If-Match` header of a write.
+#[derive(Debug, Clone, Copy)]
+enum IfMatchForm {
+    Quoted,
+    /// Without quotes, as some versions of Ceph's gateway require.
+    Bare,
+    /// The store rejects both forms, so writes are unconditional.
+    Unsupported,
 }
 
 /// The last path segment of the S3 key under which an object's index is stored. The object's data is stored
@@ -97,11 +109,12 @@ impl Bucket {
         let legacy_prefix = format!("{}/v1/{}", settings.name, encryption_key.id());
         Self {
             client: connect::store_client(settings, keys),
-            name: settings.settings.bucket.as_str().to_owned(),
+            name: settings.settings.bucket_name().to_owned(),
             encryption_key,
             data_prefix: format!("{prefix}/"),
             legacy_prefix,
             metadata_prefix: format!("{prefix}-janitor/"),
+            if_match_form: OnceLock::new(),
         }
     }
 
@@ -158,6 +171,47 @@ impl Bucket {
         content: Vec<u8>,
         condition: PutCondition<'_>,
     ) -> Result<bool, StoreError> {
+        let PutCondition::IfMatch(etag) = condition else {
+            return self.put_once(object, content, condition).await;
+        };
+        match self.if_match_form.get() {
+            Some(form) => self.put_once(object, content, form.condition(etag)).await,
+            None => self.put_and_detect_if_match_form(object, content, etag).await,
+        }
+    }
+
+    /// Tries each form of `If-Match` for as long as the object keeps its ETag, and remembers the one that works.
+    async fn put_and_detect_if_match_form(
+        &self,
+        object: &str,
+        content: Vec<u8>,
+        etag: &str,
+    ) -> Result<bool, StoreError> {
+        for form in [IfMatchForm::Quoted, IfMatchForm::Bare, IfMatchForm::Unsupported] {
+            if self.put_once(object, content.clone(), form.condition(etag)).await? {
+                if self.if_match_form.set(form).is_ok() && matches!(form, IfMatchForm::Unsupported) {
+                    tracing::warn!(
+                        bucket = self.name,
+                        "the cache store rejects If-Match for unchanged objects, so writes are unconditional and \
+                         concurrent ones can cost cache hits; upgrade the store"
+                    );
+                }
+                return Ok(true);
+            }
+            let current = self.get(object, None, BACKGROUND_REQUEST_TIMEOUT).await?;
+            if current.is_none_or(|current| current.etag != etag) {
+                break;
+            }
+        }
+        Ok(false)
+    }
+
+    async fn put_once(
+        &self,
+        object: &str,
+        content: Vec<u8>,
+        condition: PutCondition<'_>,
+    ) -> Result<bool, StoreError> {
         let put = self.client.put_object().bucket(&self.name).key(object).body(content.into());
         let put = match condition {
             PutCondition::Always => put,
@@ -166,6 +220,13 @@ impl Bucket {
         };
         match with_background_timeout(put_unsigned_payload(put)).await? {
             Err(PutError::PreconditionFailed) => Ok(false),
+            // A concurrent write has not finished, so the ETag would not show it yet.
+            Err(PutError::Conflict)
+                if matches!(condition, PutCondition::IfMatch(_)) && self.if_match_form.get().is_none() =>
+            {
+                Err(PutError::Conflict.into())
+            }
+            Err(PutError::Conflict) => Ok(false),
             Err(PutError::Store(error)) => Err(error),
             Ok(()) => Ok(true),
         }
@@ -239,6 +300,16 @@ impl Bucket {
     }
 }
 
+impl IfMatchForm {
+    fn condition(self, etag: &str) -> PutCondition<'_> {
+        match self {
+            Self::Quoted => PutCondition::IfMatch(etag),
+            Self::Bare => PutCondition::IfMatch(etag.trim_matches('"')),
+            Self::Unsupported => PutCondition::Always,
+        }
+    }
+}
+
 impl Download {
     /// Reads the next `length` bytes of the body, or fewer at EOF.
     pub(super) async fn read_up_to(&mut self, length: usize) -> Result<Vec<u8>, StoreError> {
@@ -261,6 +332,7 @@ impl Download {
 
 enum PutError {
     PreconditionFailed,
+    Conflict,
     Store(StoreError),
 }
 
@@ -270,6 +342,7 @@ impl From<PutError> for StoreError {
             PutError::PreconditionFailed => {
                 Self::Failed { status: 412, code: "PreconditionFailed".to_owned() }
             }
+            PutError::Conflict => Self::Failed { status: 409, code: "ConditionalRequestConflict".to_owned() },
             PutError::Store(error) => error,
         }
     }
@@ -283,7 +356,8 @@ async fn put_unsigned_payload(put: PutObjectFluentBuilder) -> Result<(), PutErro
         Ok(output) if output.e_tag.is_some() => Ok(()),
         Ok(_) => Err(PutError::Store(missing_etag_error())),
         Err(error) => match error.code() {
-            Some("PreconditionFailed" | "ConditionalRequestConflict") => Err(PutError::PreconditionFailed),
+            Some("PreconditionFailed") => Err(PutError::PreconditionFailed),
+            Some("ConditionalRequestConflict") => Err(PutError::Conflict),
             _ => Err(PutError::Store(error.into())),
         },
     }

@@ -11,7 +11,10 @@ use aws_sdk_s3::{
     },
     error::BoxError,
 };
-use crds::config::{AddressingStyle, Cache, InlineCacheKeys};
+use crds::{
+    config::{AddressingStyle, Cache, InlineCacheKeys},
+    units::HttpUrl,
+};
 
 use super::keys::StoreSecrets;
 use crate::credentials::{
@@ -25,7 +28,7 @@ pub(super) fn store_client(settings: &Cache, keys: &StoreSecrets) -> Client {
     let region = Region::new(settings.settings.region.clone());
     let timeouts = TimeoutConfig::builder().connect_timeout(settings.settings.timeout.as_std()).build();
     let config = Config::builder()
-        .endpoint_url(settings.settings.endpoint.as_str())
+        .endpoint_url(settings.settings.endpoint.as_ref().map_or("", HttpUrl::as_str))
         .force_path_style(settings.settings.addressing == AddressingStyle::Path)
         .credentials_provider(credentials_provider(keys, &region))
         .region(region)

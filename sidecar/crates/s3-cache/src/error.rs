@@ -1,6 +1,6 @@
 //! Errors from the cache's store, with suggested remedies.
 
-use std::{error::Error, fmt, time::Duration};
+use std::{error::Error, fmt, io, time::Duration};
 
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use sidecar_net::problem::Problem;
@@ -25,6 +25,9 @@ pub enum StoreError {
     },
     InvalidResponse(String),
     Interrupted(String),
+    /// An operation on the cache directory failed.
+    Disk(String),
+    DiskFull,
     Corrupt,
     Missing,
     Closed,
@@ -87,6 +90,13 @@ impl From<&StoreError> for Problem {
                 (format!("the response is not a valid S3 response ({reason})"), "check the endpoint")
             }
             StoreError::Interrupted(reason) => (format!("the response was interrupted ({reason})"), ""),
+            StoreError::Disk(reason) => (
+                format!("the cache directory is unusable ({reason})"),
+                "check the disk and the permissions, or recreate a pod that predates its cache",
+            ),
+            StoreError::DiskFull => {
+                ("the disk is nearly full".to_owned(), "free some space, or use another directory")
+            }
             StoreError::Corrupt => ("the stored object is corrupt".to_owned(), ""),
             StoreError::Missing => ("the stored object is missing".to_owned(), ""),
             StoreError::Closed => ("the cache was closed".to_owned(), ""),
@@ -102,6 +112,15 @@ impl fmt::Display for StoreError {
 }
 
 impl Error for StoreError {}
+
+impl From<&io::Error> for StoreError {
+    fn from(error: &io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull,
+            _ => Self::Disk(error.to_string()),
+        }
+    }
+}
 
 impl<E: ProvideErrorMetadata + Error + 'static> From<SdkError<E>> for StoreError {
     fn from(error: SdkError<E>) -> Self {

@@ -45,10 +45,10 @@ impl PieceSlice {
 }
 
 impl Extents {
-    /// Returns the maximum number of pieces for an object of `size` bytes: one per MiB plus 16, capped at
-    /// 4,096 (16 GiB in 4 MiB pieces).
+    /// Returns the maximum number of pieces for an object of `size` bytes: one per 64 KiB plus 16, capped
+    /// at 4,096 (16 GiB in 4 MiB pieces).
     pub(super) fn max_pieces(size: u64) -> usize {
-        usize::try_from(size >> 20).map_or(4096, |mebibytes| (mebibytes + 16).min(4096))
+        usize::try_from(size >> 16).map_or(4096, |pieces| (pieces + 16).min(4096))
     }
 
     /// Adds an extent unless its range is already covered. Returns the names of the stored pieces that are
@@ -63,6 +63,11 @@ impl Extents {
         let position = self.0.partition_point(|extent| extent.start <= new.start);
         self.0.insert(position, new);
         redundant
+    }
+
+    /// Returns the shortest extent, which is the one that a full index gives up.
+    pub(super) fn shortest(&self) -> Option<Extent> {
+        self.0.iter().min_by_key(|extent| extent.length).copied()
     }
 
     pub(super) fn remove(&mut self, piece: &PieceName) {

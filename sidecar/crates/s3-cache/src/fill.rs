@@ -11,7 +11,7 @@ use super::{
     extents::PIECE_SIZE,
     fills::FillContext,
     metrics::AbandonReason,
-    object::CachedObject,
+    object::{CachedObject, IndexFull},
     shared_writer::InFlightResponseWriter,
     upload::{MAX_QUEUED_BLOCKS, PieceUpload},
 };
@@ -93,6 +93,11 @@ impl Fill {
     /// Returns `true` if a piece is being uploaded.
     pub fn is_uploading_piece(&self) -> bool {
         self.upload.is_some()
+    }
+
+    /// Returns `true` if a piece is being uploaded, or will be once the bytes before it have passed.
+    pub fn will_store_piece(&self) -> bool {
+        self.is_uploading_piece() || !self.next_upload_range.is_empty()
     }
 
     /// Copies the next bytes of the response for upload to the store. Never blocks.
@@ -202,9 +207,13 @@ impl Fill {
         let mut from = self.next_offset;
         while from < self.end_offset {
             let boundary = next_piece_boundary(from, self.end_offset);
-            if let Some(missing) = self.object.missing_range(from..boundary) {
-                (self.next_upload_range, self.next_piece_boundary) = (missing, boundary);
-                return;
+            match self.object.next_piece(from..boundary) {
+                Ok(Some(missing)) => {
+                    (self.next_upload_range, self.next_piece_boundary) = (missing, boundary);
+                    return;
+                }
+                Ok(None) => {}
+                Err(IndexFull) => self.context.store.record_full_index(),
             }
             from = boundary;
         }

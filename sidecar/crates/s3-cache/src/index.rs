@@ -108,7 +108,13 @@ impl ObjectIndex {
                 redundant.into_iter().filter(|piece| *piece != extent.piece).map(|piece| (now, piece)),
             );
             if self.extents.len() > max_pieces {
-                self.extents.remove(&extent.piece);
+                match self.extents.shortest().filter(|shortest| shortest.length < extent.length) {
+                    Some(shortest) => {
+                        self.extents.remove(&shortest.piece);
+                        self.obsolete_pieces.push((now, shortest.piece));
+                    }
+                    None => self.extents.remove(&extent.piece),
+                }
             }
         }
         self.prune_obsolete_pieces(now);
@@ -343,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn full_index_accepts_only_replacing_pieces() {
+    fn full_index_accepts_only_longer_pieces() {
         let small = ObjectVersion { size: 100, ..version(1, 5) };
         let max_pieces = Extents::max_pieces(100);
         let parts: Vec<_> = (0..=max_pieces as u64).map(|n| extent(n * 2, 1, n as u8)).collect();
@@ -351,6 +357,9 @@ mod tests {
             |index: ObjectIndex, extents: &[Extent]| index.merge(&small, &stored(extents), NOW, 0).unwrap();
         let full = merge(ObjectIndex::new(small.clone(), NOW), &parts);
         assert_eq!((full.extents.len(), full.extents.slices(0..1).is_some()), (max_pieces, true));
+        let longer = merge(full.clone(), &[extent(60, 10, 98)]);
+        assert_eq!((longer.extents.len(), longer.extents.slices(60..70).is_some()), (max_pieces, true));
+        assert!(longer.references_piece(&[0; 16], NOW), "a client may still be reading the dropped piece");
         let replaced = merge(full, &[extent(0, 100, 99)]);
         assert_eq!((replaced.extents.len(), replaced.extents.slices(0..100).is_some()), (1, true));
     }

@@ -1,7 +1,7 @@
-//! Storage layer of the S3 cache: a bucket, called the *store*, that holds cached objects for all sidecars of
-//! a policy. It is independent of HTTP and of access control.
+//! Storage layer of the S3 cache: a [local directory](DiskCache), and a bucket, called the *store*, that holds
+//! cached objects for all sidecars of a policy. Both are independent of HTTP and of access control.
 //!
-//! Whatever range a client requests is stored as it arrives, in [pieces](fill) of about 4 MiB. Each piece is
+//! In the bucket, any range that a client requests is stored as it arrives, in [pieces](fill) of about 4 MiB. Each piece is
 //! a separate S3 object. An [index](index), stored under the cached object's key, maps byte ranges to pieces.
 //! Everything is [encrypted and authenticated](format), and verified before it is served. A slow store never
 //! stalls a request: operations that time out are skipped.
@@ -13,6 +13,7 @@ mod breaker;
 mod bucket;
 mod connect;
 pub mod credentials;
+mod disk;
 mod error;
 mod evictions;
 mod extents;
@@ -26,6 +27,7 @@ mod keys;
 mod listing;
 mod metrics;
 mod object;
+mod origin_id;
 mod read;
 mod shared_body;
 mod shared_writer;
@@ -38,7 +40,7 @@ use crds::config;
 use futures::{TryStreamExt, future::Shared};
 use sidecar_net::problem::Problem;
 use tokio::{runtime::Handle, sync::oneshot, task::JoinSet, time::Instant};
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use self::index::fuzzing;
@@ -63,11 +65,13 @@ pub use self::{
     metrics::DESCRIPTORS,
 };
 pub use self::{
+    disk::{DiskCache, DiskDirectory, DiskFill, DiskObject, DiskRead, DiskSettings},
     error::StoreError,
     fill::Fill,
     index::{MAX_RESPONSE_HEADERS_BYTES, ObjectVersion, VersionId},
     metrics::CacheStoreMetrics,
     object::CachedObject,
+    origin_id::OriginId,
     read::CacheRead,
 };
 
@@ -116,7 +120,7 @@ pub struct VerifyReport {
 impl Cache {
     /// Validates the key and certificate files named in `settings`.
     pub fn validate(settings: &config::Cache) -> Result<(), Problem> {
-        StoreSecrets::load(settings).map(drop)
+        if settings.settings.has_bucket() { StoreSecrets::load(settings).map(drop) } else { Ok(()) }
     }
 
     /// Loads the key files and starts the background tasks. Does not wait for the store.
@@ -146,6 +150,22 @@ impl Cache {
             runtime: Handle::current(),
             _tasks: tasks,
         }))
+    }
+
+    /// Passes the origin ID that all sidecars use for `listener` to `adopt`, until the returned handle is
+    /// dropped. The first sidecar makes its `current` ID that of all.
+    pub fn follow_origin_id(
+        &self,
+        listener: String,
+        current: OriginId,
+        adopt: impl Fn(OriginId) + Send + 'static,
+    ) -> AbortOnDropHandle<()> {
+        AbortOnDropHandle::new(self.runtime.spawn(origin_id::follow(
+            Arc::clone(&self.store),
+            listener,
+            current,
+            adopt,
+        )))
     }
 
     /// Looks up an object's index and passes the result to `callback`, on the cache's runtime. `None` is a

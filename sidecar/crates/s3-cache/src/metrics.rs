@@ -35,15 +35,21 @@ pub(super) enum AbandonReason {
     UploadFailed,
     /// The body ended early.
     IncompleteBody,
+    /// The response exceeds half of the disk tier's capacity.
+    TooLarge,
+    /// The object's index in the bucket has no room for another piece.
+    IndexFull,
 }
 
 impl AbandonReason {
-    const ALL: [(Self, &str); 5] = [
+    const ALL: [(Self, &str); 7] = [
         (Self::StoreDown, "down"),
         (Self::NoMemory, "no-memory"),
         (Self::StoreTooSlow, "slow"),
         (Self::UploadFailed, "failed"),
         (Self::IncompleteBody, "incomplete"),
+        (Self::TooLarge, "too-large"),
+        (Self::IndexFull, "index-full"),
     ];
 }
 
@@ -92,6 +98,10 @@ impl StoreStats {
     /// Records a completed upload of `bytes` bytes.
     pub(super) fn record_fill(&self, bytes: u64) {
         self.completed_uploads.fetch_add(1, Relaxed);
+        self.record_written_bytes(bytes);
+    }
+
+    pub(super) fn record_written_bytes(&self, bytes: u64) {
         self.written_bytes.fetch_add(bytes, Relaxed);
     }
 
@@ -137,7 +147,7 @@ crds::metrics! {
     pub const DESCRIPTORS;
 
     UP: Gauge = "sidecar_cache_store_up", &["store", "operation"],
-        "Whether the store is in use: `read` for serving cached responses, `fill` for storing new ones",
+        "Whether the store (a directory or a bucket) is in use: `read` for serving cached responses, `fill` for storing new ones",
         "Always: at 0 the cache is bypassed until its store recovers, and the log gives the cause";
 
     FIRST_BYTE: Histogram = "sidecar_cache_store_first_byte_seconds", STORE_LABELS,
@@ -153,7 +163,7 @@ crds::metrics! {
         "Compare with abandoned fills";
 
     ABANDONED: Counter = "sidecar_cache_abandoned_fills", STORE_REASON_LABELS,
-        "Responses that could not be stored: `down`, `no-memory`, `slow`, `failed`, or `incomplete` if the body ended early",
+        "Responses that could not be stored: `down`, `no-memory`, `slow`, `failed`, `too-large` for the disk, `index-full` in the bucket, or `incomplete` if the body ended early",
         "When little is being stored: `no-memory` calls for more `fillMemory`, `slow` for a faster store";
 
     READ_BYTES: Counter = "sidecar_cache_read_bytes", STORE_LABELS,
@@ -193,8 +203,7 @@ impl CacheStoreMetrics {
     }
 
     /// Returns the counters for a cache's store, creating them if necessary.
-    pub(super) fn stats_for(&self, cache: &Cache) -> Arc<StoreStats> {
-        let store = store_name(cache);
+    pub(super) fn stats_for(&self, store: String) -> Arc<StoreStats> {
         let new_stats =
             || Ok::<_, Infallible>(StoreStats { store_name: store.clone(), ..StoreStats::default() });
         let Ok(stats) = self.0.get_or_try_insert_with(store.clone(), new_stats);
@@ -210,8 +219,8 @@ impl CacheStoreMetrics {
 pub(super) fn store_name(cache: &Cache) -> String {
     format!(
         "{}/{}",
-        cache.settings.endpoint.without_query().trim_end_matches('/'),
-        cache.settings.bucket.as_str()
+        cache.settings.endpoint_without_query().trim_end_matches('/'),
+        cache.settings.bucket_name()
     )
 }
 

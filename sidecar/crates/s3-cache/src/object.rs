@@ -40,6 +40,9 @@ pub(super) struct PieceTracker {
     written_at: AtomicI64,
 }
 
+/// An object has the maximum number of pieces.
+pub(super) struct IndexFull;
+
 /// Where a reader gets its next bytes from.
 pub(super) enum ReadSource {
     /// A response that is being sent to another client right now.
@@ -67,7 +70,7 @@ struct PieceState {
 
 impl CachedObject {
     /// Creates an object with no stored pieces.
-    pub(super) fn new(key: CacheKey, version: ObjectVersion) -> Self {
+    pub fn new(key: CacheKey, version: ObjectVersion) -> Self {
         Self { key, version, piece_tracker: Arc::default() }
     }
 
@@ -183,12 +186,17 @@ impl CachedObject {
         self.piece_tracker.state.load().extents.slices(range)
     }
 
-    /// Returns the part of `range` that still needs to be stored. Returns `None` if nothing is missing, or if
-    /// the object already has the maximum number of pieces.
-    pub(super) fn missing_range(&self, range: Range<u64>) -> Option<Range<u64>> {
-        let has_capacity =
-            self.piece_tracker.state.load().extents.len() < Extents::max_pieces(self.version.size);
-        self.piece_tracker.missing_range(range).filter(|_| has_capacity)
+    /// Returns the part of `range` to store as a new piece, or `None` if nothing is missing. If the index is
+    /// full, that is the whole range, which must be long enough to replace another piece.
+    pub(super) fn next_piece(&self, range: Range<u64>) -> Result<Option<Range<u64>>, IndexFull> {
+        let Some(missing) = self.piece_tracker.missing_range(range.clone()) else { return Ok(None) };
+        let extents = &self.piece_tracker.state.load().extents;
+        if extents.len() < Extents::max_pieces(self.version.size) {
+            return Ok(Some(missing));
+        }
+        let is_longer =
+            extents.shortest().is_some_and(|shortest| u64::from(shortest.length) < range.end - range.start);
+        if is_longer { Ok(Some(range)) } else { Err(IndexFull) }
     }
 
     pub(super) fn written_at(&self) -> i64 {

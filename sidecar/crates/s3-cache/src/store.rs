@@ -3,7 +3,7 @@
 use std::{
     ops::Range,
     sync::{
-        Arc,
+        Arc, Once,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -25,7 +25,7 @@ use super::{
     bucket::{Bucket, Download as Stored, PutCondition},
     keys::StoreSecrets,
     listing::ListedObject,
-    metrics::{self, EvictionReason, StoreStats},
+    metrics::{self, AbandonReason, EvictionReason, StoreStats},
     object::CachedObject,
 };
 
@@ -46,6 +46,7 @@ pub(super) struct CacheStore {
     pub(super) write_breaker: CircuitBreaker,
     /// Set if the store has reported being full since the last cleanup.
     pub(super) is_full: AtomicBool,
+    full_index_warning: Once,
 }
 
 impl CacheStore {
@@ -55,10 +56,11 @@ impl CacheStore {
         Ok(Self {
             bucket: ArcSwap::from_pointee(Bucket::new(settings, &secrets)),
             secrets: Mutex::new(secrets),
-            stats: metrics.stats_for(settings),
+            stats: metrics.stats_for(name.clone()),
             read_breaker: CircuitBreaker::new(name.clone(), "cache reads are disabled"),
             write_breaker: CircuitBreaker::new(name, "cache writes are disabled"),
             is_full: AtomicBool::new(false),
+            full_index_warning: Once::new(),
             settings: settings.clone(),
         })
     }
@@ -120,6 +122,18 @@ impl CacheStore {
             self.is_full.store(true, Relaxed);
         }
         self.write_breaker.record_failure(error);
+    }
+
+    /// Records that a piece was not stored because its object has too many pieces.
+    pub(super) fn record_full_index(&self) {
+        self.stats.record_abandoned_fill(AbandonReason::IndexFull);
+        self.full_index_warning.call_once(|| {
+            tracing::warn!(
+                store = metrics::store_name(&self.settings),
+                "an object has the maximum number of pieces in the bucket, so only longer ranges of it are added; \
+                 add cache.local to cache the rest on disk"
+            );
+        });
     }
 
     /// Deletes an object's index and pieces. The index goes first, so that no new reader looks for the

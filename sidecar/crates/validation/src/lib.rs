@@ -6,6 +6,7 @@
 //! which may be newer than the sidecar, an unknown field is only a warning.
 
 mod acme;
+mod cache;
 mod common;
 mod diagnose;
 mod field_scope;

@@ -9,7 +9,7 @@ use crds::config::{
 use serde_json::Value;
 
 use super::{
-    Problem, acme,
+    Problem, acme, cache,
     common::{
         check_backend_tls, check_backends, check_health_check_schedule, check_listener_tls, check_nonzero,
         check_outlier_detection, check_unique_name,
@@ -69,6 +69,7 @@ fn check_http_listener(listener: &HttpListener, scope: &mut FieldScope<'_>) {
     check_hash_header(settings, &mut scope.field("hashHeader"));
     check_outlier_detection(&settings.outlier_detection, scope);
     middleware::check_middleware(listener, scope);
+    cache::check_cache(listener, &mut scope.field("cache"));
     for problem in route_rules::check_routes(listener) {
         scope.field(problem.path).report(problem.message, problem.remedy);
     }

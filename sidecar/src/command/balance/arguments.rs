@@ -7,13 +7,14 @@ use std::{
     time::Duration,
 };
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use crds::units::{BucketName, ByteSize, HttpUrl, ValueError};
 
 use crate::command::duration;
 
 /// A replacement for MinIO's sidekick that accepts the same flags.
 #[derive(Debug, Clone, Args)]
+#[command(group = ArgGroup::new("cache_tier").multiple(true))]
 pub(in crate::command) struct BalanceArgs {
     /// Sites in failover order: comma-separated pools of URLs, with ranges such as http://minio{1...4}:9000
     #[arg(value_name = "SITE", required = true, num_args = 1..)]
@@ -109,11 +110,25 @@ pub(in crate::command) struct BalanceArgs {
     #[arg(long, value_name = "VERSION", env = "SIDEKICK_TLS_MAX", value_enum, default_value = "1.3")]
     pub(super) tls_max: MaxTlsVersion,
 
+    /// Cache responses in this directory, and revalidate them with the servers on every request
+    #[arg(long, value_name = "DIR", group = "cache_tier")]
+    pub(super) cache: Option<PathBuf>,
+
+    /// Maximum disk space for --cache [default: --cache-capacity if there is no bucket, or else 1GiB]
+    #[arg(long, value_name = "SIZE", requires = "cache", value_parser = parse_size)]
+    pub(super) cache_disk_capacity: Option<ByteSize>,
+
+    /// Serve cached responses to a client for this long before revalidating again, at most 1h. Requires a
+    /// loopback --address or --sign-region, because signatures are not verified during that time
+    #[arg(long, value_name = "DURATION", requires = "cache_tier")]
+    pub(super) cache_revalidate_after: Option<crds::units::Duration>,
+
     /// Cache responses in a bucket of this S3 service, and revalidate them with the servers on every request
     #[arg(
         long,
         value_name = "URL",
         env = "SIDEKICK_CACHE_ENDPOINT",
+        group = "cache_tier",
         requires_all = ["cache_bucket", "cache_access_key", "cache_secret_key"]
     )]
     pub(super) cache_endpoint: Option<HttpUrl>,
@@ -136,11 +151,12 @@ pub(in crate::command) struct BalanceArgs {
     #[arg(long, value_name = "KEY", env = "SIDEKICK_CACHE_SEAL_KEY", hide_env_values = true, value_parser = parse_cache_encryption_key)]
     pub(super) cache_seal_key: Option<Password>,
 
-    /// Maximum total size of cached responses. The least recently read ones are evicted first
-    #[arg(long, value_name = "SIZE", env = "SIDEKICK_CACHE_CAPACITY", default_value = "100GiB", value_parser = parse_size)]
-    pub(super) cache_capacity: ByteSize,
+    /// Maximum total size of cached responses. The least recently read ones are evicted first [default:
+    /// 100GiB in a bucket, 1GiB on disk]
+    #[arg(long, value_name = "SIZE", env = "SIDEKICK_CACHE_CAPACITY", value_parser = parse_size)]
+    pub(super) cache_capacity: Option<ByteSize>,
 
-    /// Minimum size of a response to cache
+    /// Minimum size of a response to cache in the bucket
     #[arg(long, value_name = "SIZE", env = "SIDEKICK_CACHE_MIN_SIZE", default_value = "1MiB", value_parser = parse_size)]
     pub(super) cache_min_size: ByteSize,
 

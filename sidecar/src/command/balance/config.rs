@@ -10,8 +10,8 @@ use crds::{
         AccessLog, AccessLogFormat, AccessLogScope, AwsKeyFiles, AwsSigv4, BackendDownResponse,
         BackendSource, BackendTls, BackendTlsSettings, BalanceAlgorithm, Cache, CacheSettings, CheckSchedule,
         DnsBackend, HealthCheck, HttpListener, HttpSettings, InitialHealth, KeyPairFiles, ListenerTls,
-        ListenerTlsSettings, MinioCompatEndpoints, RetrySettings, SelfSigned, SidecarConfig, Site,
-        TlsVersion, WeightedSource,
+        ListenerTlsSettings, LocalCache, MinioCompatEndpoints, RetrySettings, SelfSigned, SidecarConfig,
+        Site, TlsVersion, WeightedSource,
     },
     units::{self, ListenAddress, StatusRange, ValueError},
 };
@@ -79,24 +79,40 @@ pub(super) fn build_config(
         address: ListenAddress::Ip(arguments.address.ip.unwrap_or_else(|| wildcard_address(host_info))),
         tls: listener_tls(arguments, host_info)?,
         settings,
-        cache: cache_config(arguments, host_info),
+        cache: cache_config(arguments, host_info)?,
         ..HttpListener::new(LISTENER_NAME, arguments.address.port, sites)
     };
     Ok(SidecarConfig { http: vec![listener], ..SidecarConfig::default() })
 }
 
 /// Builds the cache configuration. clap ensures that an endpoint comes with a bucket and credentials.
-fn cache_config(arguments: &BalanceArgs, host_info: &HostEnvironment) -> Option<Cache> {
-    let settings = CacheSettings::new(arguments.cache_endpoint.clone()?, arguments.cache_bucket.clone()?);
-    let min_size = arguments.cache_min_size.clone();
-    let capacity = arguments.cache_capacity.clone();
-    let settings = CacheSettings { min_size, capacity, ..settings };
-    let keys = host_info.secret_paths.cache_key_paths.clone()?;
-    Some(Cache {
+fn cache_config(
+    arguments: &BalanceArgs,
+    host_info: &HostEnvironment,
+) -> Result<Option<Cache>, BalanceArgsError> {
+    let mut settings =
+        CacheSettings { revalidate_after: arguments.cache_revalidate_after, ..CacheSettings::default() };
+    let bucket_keys = host_info.secret_paths.cache_key_paths.clone();
+    if let Some(directory) = &arguments.cache {
+        let total = arguments.cache_capacity.clone().filter(|_| bucket_keys.is_none());
+        let capacity = arguments.cache_disk_capacity.clone().or(total);
+        settings.local = Some(LocalCache {
+            capacity: capacity.unwrap_or(LocalCache::default().capacity),
+            directory: Some(path_to_string(directory, "--cache")?),
+        });
+    }
+    let Some(keys) = bucket_keys else {
+        return Ok(settings.local.is_some().then(|| Cache::new(settings, String::new())));
+    };
+    settings.endpoint.clone_from(&arguments.cache_endpoint);
+    settings.bucket.clone_from(&arguments.cache_bucket);
+    settings.min_size = arguments.cache_min_size.clone();
+    settings.capacity = arguments.cache_capacity.clone().unwrap_or(settings.capacity);
+    Ok(Some(Cache {
         access_key_file: Some(keys.access_key),
         secret_key_file: Some(keys.secret_key),
         ..Cache::new(settings, keys.encryption_key)
-    })
+    }))
 }
 
 impl From<MaxTlsVersion> for TlsVersion {

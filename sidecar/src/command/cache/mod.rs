@@ -5,14 +5,15 @@ mod warm;
 
 use std::{
     io::{self, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::ExitCode,
 };
 
 use self::{settings::ListenerCache, warm::WarmArgs};
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use sidecar_s3_cache::{Cache, CacheStoreMetrics, StoreError};
+use crds::config::{self, CacheSettings};
+use sidecar_s3_cache::{Cache, CacheStoreMetrics, DiskDirectory, DiskSettings, StoreError, VerifyReport};
 
 #[derive(Debug, Args)]
 pub(super) struct CacheCommand {
@@ -24,6 +25,10 @@ pub(super) struct CacheCommand {
     #[arg(long, value_name = "PATH", global = true)]
     config: Option<PathBuf>,
 
+    /// Cache directory to use instead of a configuration, as passed to `sidecar balance --cache`
+    #[arg(long, value_name = "DIR", global = true, conflicts_with_all = ["config", "listener"])]
+    cache: Option<PathBuf>,
+
     /// HTTP listener whose cache to use [default: all listeners with a cache]
     #[arg(long, value_name = "NAME", global = true)]
     listener: Option<String>,
@@ -31,19 +36,21 @@ pub(super) struct CacheCommand {
 
 #[derive(Debug, Clone, Subcommand)]
 enum CacheAction {
-    /// Check that the store supports the required operations, and show its usage
+    /// Show the usage of the disk and the bucket, and check that the bucket supports the required operations
     Status,
     /// Delete all cached responses
     Purge,
     /// Read all cached responses and delete the corrupt ones
     Verify,
-    /// Fetch objects through the listener until they are cached. Uses credentials from the AWS environment
+    /// Fetch objects through the listener until they are cached, and fail if some cannot be. Uses credentials
+    /// from the AWS environment
     Warm(WarmArgs),
 }
 
 pub(super) const EXAMPLES: &str = "Examples:
   kubectl exec POD -c sidecar -- /sidecar cache status
   sidecar cache status --config sidecar.yaml
+  sidecar cache verify --cache /var/cache/s3
   sidecar cache purge --config sidecar.yaml --listener minio
   AWS_PROFILE=reader sidecar cache warm data/tables/ \\
     --endpoint http://localhost:9000
@@ -51,22 +58,34 @@ pub(super) const EXAMPLES: &str = "Examples:
     SIDEKICK_CACHE_ACCESS_KEY=user SIDEKICK_CACHE_SECRET_KEY=secret \\
     sidecar cache verify
 
-Only responses encrypted with the current key are counted, read and deleted.";
+In a bucket, only responses encrypted with the current key are counted, read
+and deleted.";
 
 impl CacheCommand {
     pub(super) fn execute(self) -> anyhow::Result<ExitCode> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.context("failed to start the runtime")?;
         if let CacheAction::Warm(warm @ WarmArgs { endpoint: Some(endpoint), .. }) = &self.action {
-            return print_summary(&runtime.block_on(warm.run(endpoint.as_str()))?);
+            let min_size = if self.cache.is_some() { 0 } else { CacheSettings::default().min_size.bytes() };
+            return print_summary(&runtime.block_on(warm.run(endpoint.as_str(), min_size))?);
+        }
+        if let Some(directory) = &self.cache {
+            anyhow::ensure!(
+                directory.is_dir(),
+                "{} is not a directory; correct --cache",
+                directory.display()
+            );
+            return print_summary(&self.action.run_on_disk(directory)?);
         }
         let get_env = |name: &str| std::env::var(name).ok();
         for cache in settings::find_caches(self.config.as_deref(), self.listener.as_deref(), get_env)? {
             let summary = runtime.block_on(self.action.run(&cache));
             let listener = &cache.listener;
-            let summary =
-                summary.with_context(|| format!("failed to access the cache of listener {listener}"))?;
-            print_summary(&format!("{listener}: {summary}"))?;
+            for line in
+                summary.with_context(|| format!("failed to access the cache of listener {listener}"))?
+            {
+                print_summary(&format!("{listener}: {line}"))?;
+            }
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -78,40 +97,73 @@ fn print_summary(summary: &str) -> anyhow::Result<ExitCode> {
 }
 
 impl CacheAction {
-    /// Runs the action on one cache and returns a summary for the user.
-    async fn run(&self, listener_cache: &ListenerCache) -> anyhow::Result<String> {
-        let settings = &listener_cache.cache_settings.settings;
-        let endpoint = settings.endpoint.without_query();
-        let bucket = settings.bucket.as_str();
-        let open = || Cache::open(&listener_cache.cache_settings, &CacheStoreMetrics::default());
+    /// Runs the action on one cache and returns a summary for each of its tiers.
+    async fn run(&self, listener_cache: &ListenerCache) -> anyhow::Result<Vec<String>> {
+        let cache = &listener_cache.cache_settings;
+        if let Self::Warm(warm) = self {
+            let url = listener_cache.url.as_deref();
+            let url = url.context("the listener's port is unknown; pass its URL with --endpoint")?;
+            let min_size =
+                if cache.settings.disk_tier().is_some() { 0 } else { cache.settings.min_size.bytes() };
+            return Ok(vec![warm.run(url, min_size).await?]);
+        }
+        let mut summaries = Vec::new();
+        if let Some(disk) = DiskSettings::resolve(cache, &listener_cache.listener)? {
+            let mut summary = self.run_on_disk(&disk.directory)?;
+            if matches!(self, Self::Status) {
+                summary = format!("{summary}, capacity {}Mi", disk.capacity >> 20);
+            }
+            summaries.push(summary);
+        }
+        if cache.settings.has_bucket() {
+            summaries.push(self.run_on_bucket(cache).await?);
+        }
+        Ok(summaries)
+    }
+
+    fn run_on_disk(&self, path: &Path) -> anyhow::Result<String> {
+        let directory = DiskDirectory::open(path);
+        let summary = match self {
+            Self::Status => directory
+                .and_then(|directory| directory.usage())
+                .map(|usage| format!("{} responses ({} MiB)", usage.objects, usage.bytes.div_ceil(1 << 20))),
+            Self::Purge => directory.and_then(|directory| directory.purge()).map(describe_purge),
+            Self::Verify => directory.and_then(|directory| directory.verify()).map(describe_verification),
+            Self::Warm(_) => anyhow::bail!("the listener's port is unknown; pass its URL with --endpoint"),
+        };
+        let path = path.display();
+        Ok(format!("{} in {path}", summary.with_context(|| format!("directory {path}"))?))
+    }
+
+    async fn run_on_bucket(&self, settings: &config::Cache) -> anyhow::Result<String> {
+        let endpoint = settings.settings.endpoint_without_query();
+        let bucket = settings.settings.bucket_name();
         let store_error = |error: StoreError| anyhow::anyhow!("bucket {bucket} at {endpoint}: {error}");
+        let cache = Cache::open(settings, &CacheStoreMetrics::default())?;
         Ok(match self {
-            Self::Status => {
-                let cache = open()?;
+            Self::Purge => describe_purge(cache.purge().await.map_err(store_error)?),
+            Self::Verify => describe_verification(cache.verify().await.map_err(store_error)?),
+            Self::Status | Self::Warm(_) => {
                 cache.check_store_access().await.map_err(store_error)?;
                 let contents = cache.usage().await.map_err(store_error)?;
                 let responses = contents.objects;
-                let capacity = &settings.capacity;
+                let capacity = &settings.settings.capacity;
                 let mebibytes = contents.bytes.div_ceil(1 << 20);
                 format!(
                     "{responses} responses ({mebibytes} MiB) in bucket {bucket} at {endpoint}, capacity {capacity}"
                 )
             }
-            Self::Purge => format!("{} responses deleted", open()?.purge().await.map_err(store_error)?),
-            Self::Verify => {
-                let verified = open()?.verify().await.map_err(store_error)?;
-                format!(
-                    "{} responses are intact, {} were corrupt and deleted",
-                    verified.valid_objects, verified.corrupt_objects
-                )
-            }
-            Self::Warm(warm) => {
-                let url = listener_cache
-                    .url
-                    .as_deref()
-                    .context("the listener's port is unknown; pass its URL with --endpoint")?;
-                warm.run(url).await?
-            }
         })
     }
+}
+
+fn describe_purge(responses: u64) -> String {
+    format!("{responses} responses deleted")
+}
+
+fn describe_verification(report: VerifyReport) -> String {
+    format!(
+        "{} responses are intact, {} were corrupt and deleted",
+        report.valid_objects, report.corrupt_objects
+    )
 }

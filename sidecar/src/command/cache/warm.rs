@@ -62,14 +62,16 @@ enum ResponseSource {
 type ObjectRange = (Arc<str>, Range<u64>);
 
 impl WarmArgs {
-    /// Warms the cache through `endpoint` and returns a summary for the user.
-    pub(super) async fn run(&self, endpoint: &str) -> anyhow::Result<String> {
+    /// Warms the cache through `endpoint` and returns a summary for the user. Fails if an object of at least
+    /// `min_size` bytes stays uncached.
+    pub(super) async fn run(&self, endpoint: &str, min_size: u64) -> anyhow::Result<String> {
         // Accept the `s3://` prefix that `aws s3` uses.
         let location = self.objects.strip_prefix("s3://").unwrap_or(&self.objects);
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         let client = s3_client_for_local_listener(endpoint, &self.region);
         let mut cached = 0;
         let mut objects = 0;
+        let mut example_failure = None;
         let mut next = None;
         loop {
             let page = client.list_objects_v2().bucket(bucket).prefix(prefix).set_continuation_token(next);
@@ -86,12 +88,20 @@ impl WarmArgs {
                 .iter()
                 .flat_map(|(key, size)| split_into_ranges(*size).map(|range| (Arc::clone(key), range)));
             let mut uncached = read_until_cached(&client, bucket, parts.collect()).await?;
+            let failed = uncached.iter().find(|(_, range)| range.start > 0 || range.end >= min_size);
+            example_failure = example_failure.or(failed.map(|(key, _)| Arc::clone(key)));
             uncached.dedup_by(|(one, _), (other, _)| one == other);
             cached += listed.len() - uncached.len();
             next = page.next_continuation_token;
             if next.is_none() {
                 break;
             }
+        }
+        if let Some(key) = example_failure {
+            anyhow::bail!(
+                "only {cached} of {objects} objects are cached, and {key} is not; check that the objects are \
+                 cacheable and fit into the cache, and see the sidecar's log"
+            );
         }
         Ok(match objects - cached {
             _ if objects == 0 => format!("{location} has no objects to cache"),
@@ -141,10 +151,13 @@ async fn read_range(
 ) -> anyhow::Result<ResponseSource> {
     let is_cached = Arc::new(AtomicBool::new(false));
     let hit_flag = Arc::clone(&is_cached);
+    let is_stored = Arc::new(AtomicBool::new(false));
+    let stored_flag = Arc::clone(&is_stored);
     // The SDK does not expose the `Cache-Status` header, so read it with an interceptor.
     let interceptor = ResponseInterceptor(move |response: &mut HttpResponse| {
         let status = response.headers().get("cache-status").unwrap_or_default();
         hit_flag.store(status.contains("; hit") || status.contains("fwd-status=304"), Relaxed);
+        stored_flag.store(status.contains("; stored"), Relaxed);
     });
     let get = client.get_object().bucket(bucket).key(&**key);
     let get = get.range(format!("bytes={}-{}", range.start, range.end - 1));
@@ -154,10 +167,10 @@ async fn read_range(
         Err(error) => anyhow::bail!("{key}: {}", describe_sdk_error(&error)),
     };
     let source = if is_cached.load(Relaxed) { ResponseSource::Cache } else { ResponseSource::Backend };
-    // On a cache miss, read the whole body so that the cache can store it. On a hit, skip the body.
-    while source != ResponseSource::Cache
-        && output.body.try_next().await.with_context(|| key.to_string())?.is_some()
-    {}
+    // Read the body only if the cache is storing it.
+    while is_stored.load(Relaxed) && output.body.try_next().await.with_context(|| key.to_string())?.is_some()
+    {
+    }
     Ok(source)
 }
 

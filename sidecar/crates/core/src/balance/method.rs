@@ -24,7 +24,7 @@ impl From<BalanceAlgorithm> for LbAlgorithm {
             BalanceAlgorithm::PeakEwma => Self::PeakEwma,
             BalanceAlgorithm::RoundRobin => Self::RoundRobin,
             BalanceAlgorithm::Random => Self::Random,
-            BalanceAlgorithm::HeaderHash => Self::RingHash,
+            BalanceAlgorithm::HeaderHash | BalanceAlgorithm::PathHash => Self::RingHash,
         }
     }
 }

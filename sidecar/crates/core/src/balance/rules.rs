@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use crds::config::{
-    HttpListener, HttpRoute, L4BalanceAlgorithm, OutlierDetection, TcpListener, TrafficDistribution,
-    UdpListener,
+    BalanceAlgorithm, HttpListener, HttpRoute, L4BalanceAlgorithm, OutlierDetection, TcpListener,
+    TrafficDistribution, UdpListener,
 };
 use sidecar_net::{proxy_protocol, tls::TlsClient};
 
@@ -22,6 +22,7 @@ pub struct BalancerConfig {
     pub(super) algorithm: LbAlgorithm,
     /// The lowercase name of the header whose value is hashed.
     pub(super) hash_header: Option<Arc<str>>,
+    pub(super) hashes_path: bool,
     /// The slow-start window. Zero disables slow start.
     pub(super) slow_start: Duration,
     pub(super) traffic_distribution: TrafficDistribution,
@@ -95,7 +96,7 @@ impl BalancerConfig {
 
     /// Returns `true` if backends are picked by a hash of the client's address.
     pub(super) fn hashes_source_ip(&self) -> bool {
-        self.algorithm == LbAlgorithm::RingHash && self.hash_header.is_none()
+        self.algorithm == LbAlgorithm::RingHash && self.hash_header.is_none() && !self.hashes_path
     }
 
     /// Returns `true` if picks depend on latency.
@@ -123,6 +124,7 @@ impl From<&HttpListener> for BalancerConfig {
             route_only_sites: route_only.map(|site| site.name.clone()).collect(),
             algorithm: settings.balance.into(),
             hash_header: settings.hash_header.as_ref().map(|name| name.to_ascii_lowercase().into()),
+            hashes_path: settings.balance == BalanceAlgorithm::PathHash,
             slow_start: settings.slow_start.map_or(Duration::ZERO, |window| window.as_std()),
             traffic_distribution: settings.traffic_distribution,
             ejection: (&settings.outlier_detection).into(),
@@ -201,6 +203,7 @@ impl BalancerConfig {
         Self {
             algorithm: balance.into(),
             hash_header: None,
+            hashes_path: false,
             slow_start: Duration::ZERO,
             traffic_distribution: distribution,
             ejection: EjectionConfig::DISABLED,

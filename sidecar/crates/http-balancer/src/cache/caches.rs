@@ -7,15 +7,16 @@
 use std::{
     fmt, io,
     ops::ControlFlow,
+    path::PathBuf,
     sync::{Arc, OnceLock, Weak},
 };
 
 use crds::config;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use sidecar_net::watched_file;
-use sidecar_s3_cache::{Cache, CacheStoreMetrics};
-use tokio::runtime::{Builder, Runtime};
+use sidecar_s3_cache::{Cache, CacheStoreMetrics, DiskCache, DiskSettings};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 /// A cache that opens as soon as its encryption key files are valid. Opening is deferred because the Secret
 /// that holds the keys may be created after the pod.
@@ -39,7 +40,7 @@ impl PendingCache {
                 let last_error = self.last_error.lock();
                 vec![format!(
                     "caching in bucket {} is disabled: {last_error}",
-                    settings.settings.bucket.as_str()
+                    settings.settings.bucket_name()
                 )]
             }
         }
@@ -48,7 +49,7 @@ impl PendingCache {
     /// Tries to open the cache and returns `Break` on success. Logs an error only if it differs from the
     /// previous one.
     fn try_open(&self, settings: &config::Cache, metrics: &CacheStoreMetrics) -> ControlFlow<()> {
-        let bucket = settings.settings.bucket.as_str();
+        let bucket = settings.settings.bucket_name();
         let mut last_error = self.last_error.lock();
         match Cache::open(settings, metrics) {
             Ok(cache) => {
@@ -70,6 +71,9 @@ impl PendingCache {
     }
 }
 
+/// A listener's disk tier, or the reason why it has none despite its settings.
+pub(super) type DiskTier = Result<Arc<DiskCache>, Arc<String>>;
+
 /// The registry of open caches. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct CacheRegistry {
@@ -82,6 +86,9 @@ struct RegistryState {
     /// The runtime that all caches run on. It is started when the first cache is opened.
     runtime: Option<Runtime>,
     open_caches: Vec<(config::Cache, Weak<PendingCache>)>,
+    /// Disk tiers by directory. They outlive reloads, because they hold the directory's lock and its index.
+    open_disks: Vec<(PathBuf, Weak<DiskCache>)>,
+    disk_problems: Vec<Weak<String>>,
 }
 
 impl CacheRegistry {
@@ -94,7 +101,10 @@ impl CacheRegistry {
         let state = self.state.lock();
         let open =
             state.open_caches.iter().filter_map(|(settings, cache)| Some((settings, cache.upgrade()?)));
-        open.flat_map(|(settings, cache)| cache.problems(settings)).collect()
+        let mut problems: Vec<_> = open.flat_map(|(settings, cache)| cache.problems(settings)).collect();
+        state.disks().for_each(|disk| problems.extend(disk.outage_messages()));
+        problems.extend(state.disk_problems.iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone));
+        problems
     }
 
     /// Waits for the pending writes of all caches. Call it after the last request has finished.
@@ -104,23 +114,51 @@ impl CacheRegistry {
             let open = state.open_caches.iter().filter_map(|(_, cache)| cache.upgrade());
             open.filter_map(|cache| cache.get().map(|cache| cache.flush())).collect()
         };
-        join_all(caches).await;
+        let disks: Vec<_> = self.state.lock().disks().map(|disk| disk.flush()).collect();
+        join(join_all(caches), join_all(disks)).await;
     }
 
-    /// Returns the cache for `settings`, opening it if necessary. Fails if the cache thread cannot be
+    /// Returns the disk tier of a listener, opening it if necessary, or `None` if it is disabled. Fails if its
+    /// threads cannot be started.
+    pub(super) fn open_disk(&self, cache: &config::Cache, listener: &str) -> io::Result<Option<DiskTier>> {
+        let mut state = self.state.lock();
+        state.open_disks.retain(|(_, disk)| disk.strong_count() > 0);
+        state.disk_problems.retain(|problem| problem.strong_count() > 0);
+        let settings = match DiskSettings::resolve(cache, listener) {
+            Ok(Some(settings)) => settings,
+            Ok(None) => return Ok(None),
+            Err(problem) => {
+                tracing::warn!(listener, "caching on disk is disabled: {problem}");
+                let problem =
+                    Arc::new(format!("caching on disk is disabled for listener {listener}: {problem}"));
+                state.disk_problems.push(Arc::downgrade(&problem));
+                return Ok(Some(Err(problem)));
+            }
+        };
+        let existing = state.open_disks.iter().find(|(directory, _)| *directory == settings.directory);
+        if let Some(disk) = existing.and_then(|(_, disk)| disk.upgrade()) {
+            disk.reconfigure(settings);
+            return Ok(Some(Ok(disk)));
+        }
+        let directory = settings.directory.clone();
+        let runtime = state.runtime()?;
+        let _guard = runtime.enter();
+        let disk = DiskCache::open(settings, &self.metrics)?;
+        state.open_disks.push((directory, Arc::downgrade(&disk)));
+        Ok(Some(Ok(disk)))
+    }
+
+    /// Returns the bucket tier for `settings`, opening it if necessary. Fails if the cache thread cannot be
     /// started.
     pub(super) fn open(&self, settings: &config::Cache) -> io::Result<Arc<PendingCache>> {
         let mut state = self.state.lock();
-        let RegistryState { runtime, open_caches: open } = &mut *state;
+        let runtime = state.runtime()?;
+        let open = &mut state.open_caches;
         open.retain(|(_, cache)| cache.strong_count() > 0);
         let existing = open.iter().find(|(existing, _)| existing == settings);
         if let Some(cache) = existing.and_then(|(_, cache)| cache.upgrade()) {
             return Ok(cache);
         }
-        let runtime = match runtime {
-            Some(runtime) => runtime,
-            None => runtime.insert(build_runtime()?),
-        };
         let _guard = runtime.enter();
         let cache = Arc::new(PendingCache::default());
         open.push((settings.clone(), Arc::downgrade(&cache)));
@@ -135,6 +173,20 @@ impl CacheRegistry {
             }));
         }
         Ok(cache)
+    }
+}
+
+impl RegistryState {
+    fn runtime(&mut self) -> io::Result<Handle> {
+        let runtime = match &mut self.runtime {
+            Some(runtime) => runtime,
+            None => self.runtime.insert(build_runtime()?),
+        };
+        Ok(runtime.handle().clone())
+    }
+
+    fn disks(&self) -> impl Iterator<Item = Arc<DiskCache>> {
+        self.open_disks.iter().filter_map(|(_, disk)| disk.upgrade())
     }
 }
 

@@ -2,9 +2,19 @@
 //!
 //! The headers of a 304 replace the stored ones (RFC 9111, 3.2), except for those that describe the body.
 
-use std::{io::Write as _, ops::Range, time::Duration};
+use std::{
+    io::Write as _,
+    ops::Range,
+    time::{Duration, SystemTime},
+};
 
-use super::key::{CHECKSUM_MODE, overrides_header, wants_checksums};
+use http::StatusCode;
+use httpdate::HttpDate;
+
+use super::{
+    answer::Answer,
+    key::{CHECKSUM_MODE, overrides_header, wants_checksums},
+};
 use crate::{
     message::{Framing, HeaderFields, RequestHead, ResponseHead},
     metrics::CacheResult,
@@ -77,29 +87,47 @@ const UNCACHEABLE_HEADERS: [&str; 16] = [
 ];
 
 /// Headers that describe the body, and so are not taken from a 304.
-const BODY_HEADERS: [&str; 5] =
-    ["content-length", "content-encoding", "content-range", "content-type", "transfer-encoding"];
+const BODY_HEADERS: [&str; 6] = [
+    "content-length",
+    "content-encoding",
+    "content-md5",
+    "content-range",
+    "content-type",
+    "transfer-encoding",
+];
 
 /// The inputs for building the head of a response served from the cache.
 pub(super) struct CachedResponseParts<'a> {
-    pub(super) stored_headers: &'a HeaderFields,
+    pub(super) stored: &'a ResponseHead,
     /// Headers of the 304 that confirmed this version, if it was revalidated.
     pub(super) revalidation_headers: Option<&'a HeaderFields>,
-    /// The range to send, if this is a range request.
-    pub(super) range: Option<Range<u64>>,
+    pub(super) answer: Answer,
     pub(super) size: u64,
     pub(super) age: Option<Duration>,
+    /// Replaces the stored `Date`. S3 clients set their clocks by that header.
+    pub(super) date: Option<SystemTime>,
     pub(super) cache_status: &'static str,
     pub(super) request: &'a RequestHead,
 }
 
-const STATUS_LINE_200: &str = "HTTP/1.1 200 OK\r\n";
-const STATUS_LINE_206: &str = "HTTP/1.1 206 Partial Content\r\n";
+/// Room for the headers that are added to a stored head.
+const ADDED_HEADERS_CAPACITY: usize = 192;
 
-/// Builds the response head to store. It is always a 200 for the entire object, even if `response` is a 206.
+/// Starts a head with its status line.
+fn start_head(status: u16, capacity: usize) -> Vec<u8> {
+    let status = StatusCode::from_u16(status).unwrap_or_default();
+    let mut head = Vec::with_capacity(capacity + ADDED_HEADERS_CAPACITY);
+    for part in ["HTTP/1.1 ", status.as_str(), " ", status.canonical_reason().unwrap_or_default(), "\r\n"] {
+        head.extend_from_slice(part.as_bytes());
+    }
+    head
+}
+
+/// Builds the response head to store. A 206 is stored as a 200 for the entire object.
 /// `has_checksums` records that checksums were requested.
 pub(super) fn build_stored_head(response: &ResponseHead, size: u64, has_checksums: bool) -> Vec<u8> {
-    let mut head = STATUS_LINE_200.as_bytes().to_vec();
+    let status = if response.status == 206 { 200 } else { response.status };
+    let mut head = start_head(status, response.fields.as_bytes().len());
     if has_checksums {
         write_header(&mut head, CHECKSUM_MODE.as_bytes(), b"ENABLED");
     }
@@ -132,6 +160,22 @@ pub(super) fn copy_version_headers(response: &ResponseHead) -> Option<ResponseHe
     Some(summary)
 }
 
+/// Copies the headers that a grant repeats: those of the object for a HEAD, and otherwise the CORS headers.
+pub(super) fn copy_granted_headers(response: &ResponseHead, is_head: bool) -> Option<ResponseHead> {
+    let mut text = start_head(200, 0);
+    let is_granted = |name: &[u8]| match is_head {
+        true => !is_one_of(name, &["age", "cache-status", "server-timing", "x-amz-id-2", "x-amz-request-id"]),
+        false => is_cors(name),
+    };
+    for (name, value) in response.fields.end_to_end().filter(|(name, _)| is_granted(name)) {
+        write_header(&mut text, name, value);
+    }
+    text.extend_from_slice(b"\r\n");
+    let mut copy = ResponseHead::default();
+    copy.parse(&text, &RequestHead::default()).ok()??;
+    Some(copy)
+}
+
 /// Returns the headers of a newer response that replace the stored headers. Skips any header that the request
 /// overrides with a `response-*` query parameter, because the origin does not apply such overrides to a 304.
 fn updated_headers<'a>(
@@ -145,17 +189,16 @@ fn updated_headers<'a>(
 
 /// Builds the new stored head by applying the headers of a later response for the same version.
 pub(super) fn refresh_stored_head(
-    stored: &HeaderFields,
+    stored: &ResponseHead,
     update: &HeaderFields,
     request: &RequestHead,
 ) -> Vec<u8> {
-    let is_cors = |name: &[u8]| has_prefix(name, "access-control-");
     let retained =
         |name: &[u8]| !is_one_of(name, &UNCACHEABLE_HEADERS) && !has_prefix(name, "x-amz-checksum-");
     let update = || updated_headers(update, request).filter(|(name, _)| retained(name));
     let is_updated = |name: &[u8]| update().any(|(other, _)| other.eq_ignore_ascii_case(name));
-    let retained = stored.end_to_end().filter(|(name, _)| !is_cors(name) && !is_updated(name));
-    let mut head = STATUS_LINE_200.as_bytes().to_vec();
+    let retained = stored.fields.end_to_end().filter(|(name, _)| !is_cors(name) && !is_updated(name));
+    let mut head = start_head(stored.status, stored.fields.as_bytes().len());
     retained.chain(update()).for_each(|(name, value)| write_header(&mut head, name, value));
     head.extend_from_slice(b"\r\n");
     head
@@ -164,47 +207,60 @@ pub(super) fn refresh_stored_head(
 impl CachedResponseParts<'_> {
     /// Serializes the response head.
     pub(super) fn serialize_head(&self) -> Vec<u8> {
-        let mut head =
-            if self.range.is_some() { STATUS_LINE_206 } else { STATUS_LINE_200 }.as_bytes().to_vec();
-        let stored_with_checksums = self.stored_headers.get(CHECKSUM_MODE).is_some();
-        let checksums_requested = wants_checksums(self.request);
+        let (status, is_whole) = match self.answer {
+            Answer::NotModified => (304, false),
+            Answer::Partial(_) => (206, false),
+            Answer::Full | Answer::HeadOnly => (self.stored.status, true),
+        };
+        let stored = &self.stored.fields;
+        let mut head = start_head(status, stored.as_bytes().len());
+        // Omit checksums from a range response, because they cover the entire object and SDKs would verify
+        // them against the partial body. Also omit stored checksums that the client did not ask for.
+        let omit_checksums =
+            !is_whole || stored.get(CHECKSUM_MODE).is_some() && !wants_checksums(self.request);
         let update =
             || self.revalidation_headers.into_iter().flat_map(|update| updated_headers(update, self.request));
         let is_updated = |name: &[u8]| update().any(|(other, _)| other.eq_ignore_ascii_case(name));
-        for (name, value) in self.stored_headers.end_to_end() {
-            // Omit checksums from a range response, because they cover the entire object and SDKs would
-            // verify them against the partial body. Also omit stored checksums that the client did not ask
-            // for.
-            let omit_checksums = self.range.is_some() || stored_with_checksums && !checksums_requested;
-            let is_omitted = self.range.is_some() && name.eq_ignore_ascii_case(b"content-length")
-                || has_prefix(name, "x-amz-checksum-") && omit_checksums
+        for (name, value) in stored.end_to_end() {
+            let is_omitted = !is_whole && name.eq_ignore_ascii_case(b"content-length")
+                || status == 304 && is_one_of(name, &BODY_HEADERS)
+                || omit_checksums && has_prefix(name, "x-amz-checksum-")
+                || self.date.is_some() && name.eq_ignore_ascii_case(b"date")
                 || name.eq_ignore_ascii_case(CHECKSUM_MODE.as_bytes());
             // After a revalidation, drop the stored CORS headers and use only those of the 304, because they
             // can depend on the request's `Origin`.
-            let is_cors = self.revalidation_headers.is_some() && has_prefix(name, "access-control-");
-            if !is_omitted && !is_cors && !is_updated(name) {
+            let is_outdated_cors = self.revalidation_headers.is_some() && is_cors(name);
+            if !is_omitted && !is_outdated_cors && !is_updated(name) {
                 write_header(&mut head, name, value);
             }
         }
         update().for_each(|(name, value)| write_header(&mut head, name, value));
         // Writing to a Vec cannot fail.
-        if let Some(Range { start, end }) = &self.range {
+        if let Answer::Partial(Range { start, end }) = &self.answer {
             let _ = write!(head, "Content-Length: {}\r\n", end - start);
             let _ = write!(head, "Content-Range: bytes {start}-{}/{}\r\n", end - 1, self.size);
         }
         if let Some(age) = self.age {
             let _ = write!(head, "Age: {}\r\n", age.as_secs());
         }
-        let _ = write!(head, "Cache-Status: {}\r\n\r\n", self.cache_status);
+        if let Some(date) = self.date {
+            let _ = write!(head, "Date: {}\r\n", HttpDate::from(date));
+        }
+        write_header(&mut head, b"Cache-Status", self.cache_status.as_bytes());
+        head.extend_from_slice(b"\r\n");
         head
     }
 }
 
-fn is_one_of(name: &[u8], names: &[&str]) -> bool {
+pub(super) fn is_cors(name: &[u8]) -> bool {
+    has_prefix(name, "access-control-")
+}
+
+pub(super) fn is_one_of(name: &[u8], names: &[&str]) -> bool {
     names.iter().any(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
 }
 
-fn has_prefix(name: &[u8], prefix: &str) -> bool {
+pub(super) fn has_prefix(name: &[u8], prefix: &str) -> bool {
     name.get(..prefix.len())
         .is_some_and(|start_of_name| start_of_name.eq_ignore_ascii_case(prefix.as_bytes()))
 }
@@ -254,9 +310,10 @@ mod tests {
             "HTTP/1.1 304 X\r\nETag: \"a\"\r\nDate: now\r\nx-amz-request-id: 7\r\nContent-Type: text/html\r\nContent-Length: 0\r\n\r\n",
         );
         let parts = CachedResponseParts {
-            stored_headers: &stored_head.fields,
+            stored: &stored_head,
             revalidation_headers: Some(&update.fields),
-            range: None,
+            answer: Answer::Full,
+            date: None,
             size: 100,
             age: None,
             cache_status: STATUS_REVALIDATED,
@@ -276,13 +333,14 @@ mod tests {
         let stored_head = head(&format!("{OBJECT}Expires: then\r\nCache-Control: max-age=5\r\n\r\n"));
         let update =
             head("HTTP/1.1 304 X\r\nExpires: now\r\ncache-control: no-cache\r\nx-amz-meta-a: c\r\n\r\n");
-        let stored_head = &stored_head.fields;
+        let stored_head = &stored_head;
         let update = &update.fields;
         let status = STATUS_REVALIDATED;
         let parts = CachedResponseParts {
-            stored_headers: stored_head,
+            stored: stored_head,
             revalidation_headers: Some(update),
-            range: None,
+            answer: Answer::Full,
+            date: None,
             size: 100,
             age: None,
             cache_status: status,
@@ -303,13 +361,14 @@ mod tests {
         let first = head(&format!("{OBJECT}\r\n"));
         let has_checksum = |stored_with_checksums: bool, checksums_requested: bool| {
             let stored = String::from_utf8(build_stored_head(&first, 100, stored_with_checksums)).unwrap();
-            let stored_head = &head(&stored).fields;
+            let stored_head = &head(&stored);
             let status = STATUS_REVALIDATED;
             let request = &if checksums_requested { request("") } else { RequestHead::default() };
             let parts = CachedResponseParts {
-                stored_headers: stored_head,
+                stored: stored_head,
                 revalidation_headers: None,
-                range: None,
+                answer: Answer::Full,
+                date: None,
                 size: 100,
                 age: None,
                 cache_status: status,
@@ -327,9 +386,10 @@ mod tests {
     fn range_response_has_content_range_without_checksum() {
         let stored_head = head(&format!("{OBJECT}\r\n"));
         let parts = CachedResponseParts {
-            stored_headers: &stored_head.fields,
+            stored: &stored_head,
             revalidation_headers: None,
-            range: Some(10..30),
+            answer: Answer::Partial(10..30),
+            date: None,
             size: 100,
             age: Some(Duration::from_secs(9)),
             cache_status: STATUS_HIT,

@@ -1,32 +1,54 @@
-//! Copies a response body into the store as it is sent to the client.
+//! Copies a response body into the cache's tiers as it is sent to the client.
 
 use std::fmt;
 
-use sidecar_s3_cache::Fill;
+use sidecar_s3_cache::{DiskFill, Fill};
 
 use crate::stream::BodyTap;
 
-pub(super) struct CacheFillTap(pub(super) Fill);
+pub(super) struct CacheFillTap {
+    bucket: Option<Fill>,
+    disk: Option<DiskFill>,
+}
+
+impl CacheFillTap {
+    /// Returns `None` if neither tier needs the body.
+    pub(super) fn new(bucket: Option<Fill>, disk: Option<DiskFill>) -> Option<Self> {
+        (bucket.is_some() || disk.is_some()).then_some(Self { bucket, disk })
+    }
+
+    pub(super) fn is_storing(&self) -> bool {
+        self.disk.is_some() || self.bucket.as_ref().is_some_and(Fill::will_store_piece)
+    }
+}
 
 impl BodyTap for CacheFillTap {
     fn is_active(&self) -> bool {
-        self.0.needs_more_bytes()
+        self.bucket.as_ref().is_some_and(Fill::needs_more_bytes)
+            || self.disk.as_ref().is_some_and(DiskFill::needs_more_bytes)
     }
 
     fn push(&mut self, bytes: &[u8]) {
-        self.0.push(bytes);
+        self.bucket.iter_mut().for_each(|fill| fill.push(bytes));
+        self.disk.iter_mut().for_each(|fill| fill.push(bytes));
     }
 
     fn direct_buffer(&mut self) -> Option<(&mut Vec<u8>, usize)> {
-        self.0.write_buffer()
+        match (&mut self.bucket, &mut self.disk) {
+            (Some(fill), None) => fill.write_buffer(),
+            (None, Some(fill)) => fill.write_buffer(),
+            _ => None,
+        }
     }
 
     fn commit_direct_write(&mut self, count: usize) {
-        self.0.commit_written_bytes(count);
+        self.bucket.iter_mut().for_each(|fill| fill.commit_written_bytes(count));
+        self.disk.iter_mut().for_each(|fill| fill.commit_written_bytes(count));
     }
 
     fn on_backpressure(&mut self) {
-        self.0.mark_client_stalled();
+        self.bucket.iter_mut().for_each(Fill::mark_client_stalled);
+        self.disk.iter_mut().for_each(DiskFill::mark_client_stalled);
     }
 
     fn finish(self: Box<Self>) {}

@@ -7,6 +7,8 @@
 //! Objects under a public prefix are served without the origin verifying the signature, so their keys include
 //! every parameter that could affect the response.
 
+use std::borrow::Cow;
+
 use sha2::{Digest, Sha256};
 use sidecar_s3_cache::CacheKey;
 
@@ -61,7 +63,7 @@ enum KeyQuery<'a> {
 }
 
 /// Returns the cache key for a request, or `None` if it does not read an object. `origin_id` identifies the
-/// backends. `public` means that the response may be served without revalidation.
+/// listener's origin. `public` means that the response may be served without revalidation.
 pub(super) fn for_request(request: &RequestHead, origin_id: &[u8; 32], public: bool) -> Option<CacheKey> {
     let query = match KeyQuery::from_request(request, public) {
         KeyQuery::Verbatim(query) => vec![query],
@@ -76,6 +78,12 @@ pub(super) fn for_object(host: &[u8], path: &[u8], origin_id: &[u8; 32]) -> Cach
     hash_key(host, path, origin_id, &[&[]])
 }
 
+/// Returns the cache key that an unsigned request for `target` has.
+pub(super) fn for_target(host: &[u8], target: &[u8], origin_id: &[u8; 32]) -> CacheKey {
+    let (path, query) = split_target(target);
+    hash_key(host, path, origin_id, &[query])
+}
+
 /// Returns `true` if the request asks for a part by number. Only the origin knows which bytes that is.
 pub(super) fn has_part_number(request: &RequestHead) -> bool {
     query_params(split_target(request.path()).1)
@@ -85,7 +93,8 @@ pub(super) fn has_part_number(request: &RequestHead) -> bool {
 fn hash_key(host: &[u8], path: &[u8], origin_id: &[u8; 32], query: &[&[u8]]) -> CacheKey {
     let mut digest = Sha256::new();
     digest.update(origin_id);
-    let host = host.to_ascii_lowercase();
+    let has_uppercase = host.iter().any(u8::is_ascii_uppercase);
+    let host = if has_uppercase { Cow::Owned(host.to_ascii_lowercase()) } else { Cow::Borrowed(host) };
     let path = canonicalize(path);
     for part in [&host[..], &path].into_iter().chain(query.iter().copied()) {
         digest.update((part.len() as u64).to_be_bytes());
@@ -120,8 +129,11 @@ fn overridden_header(parameter: &[u8]) -> Option<&[u8]> {
 
 /// Returns `true` if the request has an S3 signature, in a header or in the query.
 pub(super) fn is_signed(request: &RequestHead) -> bool {
-    is_signed_by_header(request)
-        || query_params(split_target(request.path()).1).any(|(name, _)| is_signature_param(name))
+    is_signed_by_header(request) || is_presigned(request)
+}
+
+pub(super) fn is_presigned(request: &RequestHead) -> bool {
+    query_params(split_target(request.path()).1).any(|(name, _)| is_signature_param(name))
 }
 
 pub(super) fn is_signed_by_header(request: &RequestHead) -> bool {

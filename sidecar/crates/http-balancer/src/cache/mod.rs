@@ -1,23 +1,30 @@
 //! HTTP layer of a listener's S3 cache. Decides which responses are stored and which callers may receive
-//! them, and keeps an in-memory view of the stored objects.
+//! them, and keeps an in-memory view of the objects on disk and in the bucket.
 //!
 //! The origin authorizes every read: the caller's own request is forwarded as a conditional request, and
-//! cached bytes are served only after a 304. The exception is prefixes that the policy declares public, for
-//! which a fresh response is served without revalidation.
+//! cached bytes are served only after a 304. There are two exceptions. Under prefixes that the policy declares
+//! public, a fresh response is served without revalidation. With `revalidateAfter`, a [grant](grants) repeats
+//! the origin's last decision.
 
+mod answer;
 mod body;
 mod caches;
+mod collapse;
 mod compose;
 mod control;
 mod copy;
 mod deletion;
 mod form;
 mod forward;
+mod grants;
 mod key;
 mod latency;
+mod origin;
 mod path;
 mod public;
+mod record;
 mod request;
+mod vary;
 mod version;
 
 use std::{
@@ -31,27 +38,33 @@ use crds::config::{self, HttpListener};
 use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use quick_cache::{Weighter, sync::Cache as Map};
-use sha2::{Digest, Sha256};
 use sidecar_s3_cache::{
-    CacheKey, CacheRead, CachedObject, Fill, MAX_RESPONSE_HEADERS_BYTES, ObjectVersion, PendingLookup,
-    StoreError,
+    Cache, CacheKey, CachedObject, DiskCache, DiskFill, DiskObject, MAX_RESPONSE_HEADERS_BYTES,
+    ObjectVersion, PendingLookup, StoreError,
 };
 use tokio::sync::oneshot;
 
 pub use self::caches::CacheRegistry;
 use self::{
-    caches::PendingCache, control::parse_age, latency::LatencyTracker, public::PublicPrefixes,
-    request::RequestedRange, version::VersionMetadata,
+    caches::{DiskTier, PendingCache},
+    collapse::PendingMisses,
+    copy::CacheFillTap,
+    grants::Grants,
+    latency::LatencyTracker,
+    origin::OriginIdentity,
+    public::PublicPrefixes,
+    record::ObjectRecord,
+    version::{StoragePolicy, VersionMetadata},
 };
 pub(super) use self::{forward::forward, request::CacheRequest};
 use super::{
-    message::{Framing, HeaderFields, RequestHead, ResponseHead},
+    message::{Framing, Method, RequestHead, ResponseHead},
     metrics::{CacheCounters, CacheResult},
 };
 
-/// Range requests shorter than this bypass the cache, because fetching them from the origin is as fast as
+/// Range requests shorter than this bypass the bucket, because fetching them from the origin is as fast as
 /// revalidating them.
-const MIN_CACHED_RANGE_BYTES: u64 = 256 << 10;
+const MIN_BUCKET_RANGE_BYTES: u64 = 256 << 10;
 
 /// Memory budget for all entries.
 const MAX_METADATA_MEMORY_BYTES: u64 = 16 << 20;
@@ -62,20 +75,32 @@ const PIECE_SIZE: u64 = 4 << 20;
 const MAX_PIECES_IN_MEMORY_ESTIMATE: u64 = 4096;
 const MEMORY_BYTES_PER_PIECE: u64 = 28;
 
+const MAX_OBJECTS_WITH_VARIANTS: usize = 2048;
+/// Maximum number of `Vary` variants of one object, besides the first. The oldest one is evicted.
+const MAX_VARIANTS_PER_OBJECT: usize = 32;
+const MAX_RECENT_WRITES: usize = 4096;
+
 /// How long the result of looking up an object in the store's index is reused.
 const INDEX_LOOKUP_TTL: Duration = Duration::from_secs(10);
 
 /// A listener's cache, together with an in-memory view of its contents.
 pub(super) struct HttpCacheLayer {
     settings: config::Cache,
-    /// Hash of the configured backends. It is part of each cache key, because different backends may return
-    /// different content for the same path.
-    origin_id: [u8; 32],
+    origin: OriginIdentity,
     public_prefixes: PublicPrefixes,
-    store: Arc<PendingCache>,
+    /// The bucket tier.
+    store: Option<Arc<PendingCache>>,
+    disk: Option<DiskTier>,
     entries: CacheEntries,
-    /// Serializes read-modify-write updates of `entries`.
+    /// The keys of each object's further `Vary` variants, which are evicted along with it.
+    variants: Map<CacheKey, Arc<[CacheKey]>>,
+    /// Serializes read-modify-write updates of `entries` and `variants`.
     update_lock: Mutex<()>,
+    /// When objects were last written through this listener. This and `grants` outlive a reload, because
+    /// requests in flight do.
+    recent_writes: Arc<Map<CacheKey, Instant>>,
+    grants: Arc<Grants>,
+    pending_misses: PendingMisses,
     latency: LatencyTracker,
     pub(super) counters: Arc<CacheCounters>,
 }
@@ -94,15 +119,6 @@ enum CacheEntry {
     TooSmall,
 }
 
-/// The in-memory record of a cached object: its HTTP metadata and the parts of it that are in the store.
-struct ObjectRecord {
-    version: VersionMetadata,
-    object: Arc<CachedObject>,
-    looked_up_at: Instant,
-    /// The lookup in the store's index that was still in progress when the origin returned this object.
-    pending_lookup: Option<PendingLookup>,
-}
-
 /// Estimates the memory that an in-memory cache record uses. The estimate assumes that the whole object is
 /// stored, because an entry's weight is fixed when it is inserted.
 #[derive(Clone)]
@@ -117,72 +133,151 @@ impl HttpCacheLayer {
         caches: &CacheRegistry,
         previous: Option<&Arc<Self>>,
     ) -> io::Result<Arc<Self>> {
-        let origin_id = hash_backends(listener);
-        if let Some(previous) =
-            previous.filter(|previous| previous.settings == *settings && previous.origin_id == origin_id)
-        {
-            return Ok(Arc::clone(previous));
+        if let Some(previous) = previous {
+            previous.grants.revoke_all();
+            if previous.settings == *settings
+                && previous.origin.backends_digest == origin::hash_backends(listener)
+            {
+                return Ok(Arc::clone(previous));
+            }
         }
-        Ok(Arc::new(Self {
+        let has_bucket = settings.settings.has_bucket();
+        let previous_origin =
+            previous.filter(|previous| previous.store.is_some()).map(|previous| &previous.origin);
+        let cache = Self {
             settings: settings.clone(),
-            origin_id,
+            origin: OriginIdentity::new(listener, has_bucket, previous_origin),
             public_prefixes: PublicPrefixes::new(&settings.settings.public_prefixes),
-            store: caches.open(settings)?,
+            store: has_bucket.then(|| caches.open(settings)).transpose()?,
+            disk: caches.open_disk(settings, &listener.name)?,
             entries: new_entries(),
+            variants: Map::new(MAX_OBJECTS_WITH_VARIANTS),
             update_lock: Mutex::default(),
+            recent_writes: previous.map_or_else(
+                || Arc::new(Map::new(MAX_RECENT_WRITES)),
+                |previous| Arc::clone(&previous.recent_writes),
+            ),
+            grants: previous.map_or_else(|| Arc::new(Grants::new()), |previous| Arc::clone(&previous.grants)),
+            pending_misses: PendingMisses::new(),
             latency: LatencyTracker::default(),
             counters: previous.map(|previous| Arc::clone(&previous.counters)).unwrap_or_default(),
-        }))
+        };
+        cache.follow_bucket();
+        Ok(Arc::new(cache))
+    }
+
+    /// Adopts the bucket's origin ID. The bucket can open later than the listener.
+    fn follow_bucket(&self) {
+        if let Some(bucket) = self.bucket() {
+            self.origin.follow_bucket(bucket);
+        }
     }
 
     /// Determines how the cache handles a request, or returns `None` if it bypasses the cache.
-    /// \n`is_connection_authenticated` means that the user authenticated the connection rather than this
+    ///
+    /// `is_connection_authenticated` means that the user authenticated the connection rather than this
     /// request.
     pub(super) fn classify(
         &self,
         request: &RequestHead,
         is_connection_authenticated: bool,
     ) -> Option<CacheRequest> {
-        let min_range_len = self.settings.settings.min_size.bytes().min(MIN_CACHED_RANGE_BYTES);
-        let classify =
-            |_| CacheRequest::classify(request, &self.origin_id, min_range_len, self.is_public(request));
-        let cache_request = self.store.get().and_then(classify);
-        let cache_request =
-            cache_request.filter(|cache_request| !is_connection_authenticated || cache_request.is_write());
+        self.follow_bucket();
+        let min_range_len = if self.disk().is_some() { 0 } else { self.min_bucket_range_len() };
+        let is_public = self.public_prefixes.matches(request.host(), key::split_target(request.path()).0);
+        // Unless the cache can answer a HEAD, it needs only signed ones, because only S3 clients usually follow
+        // a HEAD with a GET of the same object.
+        let is_relevant = (self.disk().is_some() || self.bucket().is_some())
+            && (request.method != Method::Head
+                || is_public
+                || self.grant_lifetime().is_some()
+                || key::is_signed(request));
+        let cache_request = is_relevant
+            .then(|| CacheRequest::classify(request, &self.origin.id(), min_range_len, is_public))
+            .flatten()
+            .filter(|cache_request| !is_connection_authenticated || cache_request.is_write());
         if cache_request.is_none() {
             self.record_result(CacheResult::Bypass);
         }
         cache_request
     }
 
+    /// Returns the bucket tier once it is open.
+    fn bucket(&self) -> Option<&Arc<Cache>> {
+        self.store.as_ref()?.get()
+    }
+
+    fn disk(&self) -> Option<&DiskCache> {
+        self.disk.as_ref()?.as_deref().ok()
+    }
+
+    /// Returns the disk tier's copy of a version.
+    fn disk_object(&self, record: &ObjectRecord) -> Option<Arc<DiskObject>> {
+        self.disk()?.lookup(&record.object.key()).filter(|object| object.id() == record.id())
+    }
+
+    fn min_bucket_range_len(&self) -> u64 {
+        self.settings.settings.min_size.bytes().min(MIN_BUCKET_RANGE_BYTES)
+    }
+
+    fn grant_lifetime(&self) -> Option<Duration> {
+        self.settings.settings.revalidation_interval()
+    }
+
     /// Returns `true` if the store is open and healthy.
     fn is_store_healthy(&self) -> bool {
-        self.store.get().is_some_and(|store| store.are_reads_enabled())
+        self.bucket().is_some_and(|store| store.are_reads_enabled())
     }
 
     /// Returns `true` if the store is up and has capacity for another read.
     fn can_read_store(&self) -> bool {
-        self.is_store_healthy() && self.store.get().is_some_and(|store| store.has_read_capacity())
+        self.is_store_healthy() && self.bucket().is_some_and(|store| store.has_read_capacity())
     }
 
     fn record_result(&self, result: CacheResult) {
         self.counters.results[result as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Starts reading a range of a cached object. If too many reads are in progress, it waits up to
-    /// `queue_timeout` for its turn.
-    fn read(&self, queue_timeout: Duration, object: &Arc<CachedObject>, range: Range<u64>) -> CacheRead {
-        self.store.get().map_or_else(CacheRead::unavailable, |store| {
-            store.read_with_queue_timeout(queue_timeout, object, range)
-        })
+    /// Evicts an object that was written through this listener.
+    fn record_write(&self, key: CacheKey) {
+        self.recent_writes.insert(key, Instant::now());
+        self.evict(key);
     }
 
-    /// Evicts an object that has been modified or deleted.
+    fn was_written_since(&self, key: &CacheKey, since: Instant) -> bool {
+        self.recent_writes.get(key).is_some_and(|written_at| written_at >= since)
+    }
+
+    /// Evicts an object that has been modified or deleted, with all of its variants.
     fn evict(&self, key: CacheKey) {
+        let _guard = self.lock_updates();
+        self.evict_variants_while_locked(&key);
+        self.evict_while_locked(key);
+    }
+
+    fn evict_while_locked(&self, key: CacheKey) {
         self.entries.remove(&key);
-        if let Some(store) = self.store.get() {
-            store.evict(key);
+        self.disk().into_iter().for_each(|disk| disk.evict(&key));
+        self.bucket().into_iter().for_each(|store| store.evict(key));
+    }
+
+    fn evict_variants_while_locked(&self, key: &CacheKey) {
+        if let Some((_, variants)) = self.variants.remove(key) {
+            variants.iter().for_each(|variant| self.evict_while_locked(*variant));
         }
+    }
+
+    fn register_variant(&self, key: CacheKey, variant: CacheKey) {
+        if self.variants.get(&key).is_some_and(|variants| variants.contains(&variant)) {
+            return;
+        }
+        let _guard = self.lock_updates();
+        let mut variants = self.variants.get(&key).map(|variants| variants.to_vec()).unwrap_or_default();
+        if variants.len() >= MAX_VARIANTS_PER_OBJECT {
+            self.evict_while_locked(variants.remove(0));
+        }
+        variants.push(variant);
+        self.variants.insert(key, variants.into());
     }
 
     /// Returns the cache keys under which the object at `path` may be served without revalidation. Empty if
@@ -191,89 +286,103 @@ impl HttpCacheLayer {
         let path = path::canonicalize(path).into_owned();
         let variants = path::aliases(&path).into_iter().chain([path]);
         let public = variants.filter(move |path| self.public_prefixes.matches(host, path));
-        public.map(move |path| key::for_object(host, &path, &self.origin_id))
+        public.map(move |path| key::for_object(host, &path, &self.origin.id()))
     }
 
-    /// Starts storing the parts of a response that the store is missing, if the response is cacheable.
-    fn start_fill(&self, key: CacheKey, request: &RequestHead, response: &ResponseHead) -> Option<Fill> {
+    /// Records a cacheable response, and starts storing the parts of it that each tier is missing.
+    fn start_fill(
+        &self,
+        key: CacheKey,
+        request: &RequestHead,
+        response: &ResponseHead,
+        is_public: bool,
+    ) -> Option<CacheFillTap> {
         let now = SystemTime::now();
-        let public = self.is_public(request);
-        let (version, range) = VersionMetadata::from_cacheable_response(
-            request,
-            response,
-            &self.settings.settings,
-            public,
-            now,
-        )?;
-        let store = self.store.get()?;
+        let settings = &self.settings.settings;
+        let policy =
+            StoragePolicy { settings, has_disk: self.disk().is_some(), is_public, salt: self.origin.salt() };
+        let (version, range) = VersionMetadata::from_cacheable_response(request, response, policy, now)?;
+        let bucket =
+            self.bucket().filter(|_| version.is_strong && policy.fits_bucket(range.end - range.start));
         let id = version.store_version_id();
         let complete = version.has_checksums;
         let lookup = self.pending_lookup(&key);
-        let entry = self.object_record(&key).filter(|entry| entry.object.version().id == id);
-        let object = match entry {
+        let previous = self.object_record(&key);
+        let record = match previous.clone().filter(|previous| previous.id() == id) {
             Some(entry) if entry.version.has_checksums || !complete => {
                 // The new response determines the object's freshness.
-                let refreshed = entry.refreshed(request, &response.fields);
-                let refreshed = refreshed.map(|refreshed| self.insert(key, refreshed));
-                Arc::clone(&refreshed.unwrap_or(entry).object)
+                let refreshed = entry.refreshed(request, &response.fields, policy.salt);
+                refreshed.map_or(entry, |refreshed| self.insert(key, refreshed))
             }
             entry => {
-                let stored_head = compose::build_stored_head(response, version.size, complete);
-                let head = version.encode_head(&stored_head, now);
+                let head =
+                    version.encode_head(&compose::build_stored_head(response, version.size, complete), now);
                 let modified = version.last_modified_secs();
                 if head.len() > MAX_RESPONSE_HEADERS_BYTES {
                     return None;
                 }
-                let head = head.into();
                 let stored_version = ObjectVersion {
                     id,
                     size: version.size,
                     modified,
-                    response_headers: head,
+                    response_headers: head.into(),
                     has_complete_headers: complete,
                 };
-                let object = Arc::new(match &entry {
+                let object = match &entry {
                     Some(entry) => entry.object.with_version(stored_version),
-                    None => store.new_object(key, stored_version),
-                });
-                // Evict the old version from the store explicitly. The store's index keeps the version with
-                // the later modification time, and the new version is not later. Other sidecars could
+                    None => CachedObject::new(key, stored_version),
+                };
+                // Evict the old version from the store explicitly if the new one will not replace it there. The
+                // store's index keeps the version with the later modification time. Other sidecars could
                 // otherwise serve the old version without revalidation.
-                if public
-                    && entry.is_none()
-                    && self
-                        .object_record(&key)
-                        .is_some_and(|previous| previous.object.version().modified >= modified)
-                {
-                    store.evict(key);
+                let outlasts_new_version = |previous: &ObjectRecord| match bucket {
+                    Some(_) => is_public && previous.object.version().modified >= modified,
+                    None => !previous.object.is_empty(),
+                };
+                if entry.is_none() && previous.is_some_and(|previous| outlasts_new_version(&previous)) {
+                    self.bucket().into_iter().for_each(|store| store.evict(key));
                 }
-                self.insert(
-                    key,
-                    ObjectRecord::new(version, Arc::clone(&object)).with_pending_lookup(lookup.clone()),
-                );
-                if entry.is_some() {
-                    store.save_index(&object);
+                let record = ObjectRecord {
+                    version,
+                    pending_lookup: lookup.clone(),
+                    ..ObjectRecord::from_stored(object)?
+                };
+                let record = self.insert(key, record);
+                if let Some(store) = bucket.filter(|_| entry.is_some()) {
+                    store.save_index(&record.object);
                 }
-                object
+                record
             }
         };
-        store.start_fill_after_lookup(lookup, &object, range)
+        let disk_fill = self.start_disk_fill(&record, range.clone());
+        CacheFillTap::new(
+            bucket.and_then(|store| store.start_fill_after_lookup(lookup, &record.object, range)),
+            disk_fill,
+        )
     }
 
-    /// Returns `true` if the policy lets any client that can reach the listener read this path.
-    fn is_public(&self, request: &RequestHead) -> bool {
-        self.public_prefixes.matches(request.host(), key::split_target(request.path()).0)
+    fn start_disk_fill(&self, record: &ObjectRecord, range: Range<u64>) -> Option<DiskFill> {
+        let disk = self.disk()?;
+        let key = record.object.key();
+        if range.is_empty() {
+            // The record is all there is of an empty response.
+            disk.evict(&key);
+            return None;
+        }
+        let fill = disk.start_fill(key, record.object.version(), record.version.is_strong, range);
+        self.save_head_on_disk(record);
+        fill
     }
-}
 
-fn hash_backends(listener: &HttpListener) -> [u8; 32] {
-    let mut digest = Sha256::new();
-    for site in &listener.sites {
-        // Serializing configuration types cannot fail.
-        digest.update(serde_json::to_vec(&site.backends).unwrap_or_default());
-        digest.update([0]);
+    /// Updates the disk tier's copy of the head, from which a record that has left `entries` is rebuilt.
+    fn save_head_on_disk(&self, record: &ObjectRecord) {
+        if let Some(object) = self.disk_object(record) {
+            object.confirm(record.object.version());
+            if !record.version.has_freshness() {
+                object.require_revalidation();
+            }
+        }
     }
-    digest.finalize().into()
 }
 
 impl fmt::Debug for HttpCacheLayer {
@@ -287,7 +396,7 @@ impl Weighter<CacheKey, CacheEntry> for EntryWeigher {
         match state {
             CacheEntry::Present(entry) => {
                 let version = entry.object.version();
-                256 + version.response_headers.len() as u64 * 2
+                768 + version.response_headers.len() as u64 * 3
                     + (version.size / PIECE_SIZE).min(MAX_PIECES_IN_MEMORY_ESTIMATE) * MEMORY_BYTES_PER_PIECE
             }
             CacheEntry::LookupPending(..) | CacheEntry::Absent(_) | CacheEntry::TooSmall => 128,
@@ -303,61 +412,26 @@ fn new_entries() -> CacheEntries {
     )
 }
 
-impl ObjectRecord {
-    fn new(version: VersionMetadata, object: Arc<CachedObject>) -> Self {
-        Self { version, object, looked_up_at: Instant::now(), pending_lookup: None }
-    }
-
-    /// Records the lookup in the store's index that was in progress when this record was created.
-    fn with_pending_lookup(self, lookup: Option<PendingLookup>) -> Self {
-        Self { pending_lookup: lookup, ..self }
-    }
-
-    /// Returns a copy updated with the headers of a later response for the same version, either a 304 or one
-    /// with a body (RFC 9111, 3.2).
-    fn refreshed(&self, request: &RequestHead, update: &HeaderFields) -> Option<Self> {
-        let now = SystemTime::now();
-        let stored = self.object.version();
-        let mut head = ResponseHead::default();
-        VersionMetadata::decode_head(&stored.response_headers, stored.size, &mut head)?;
-        let text = compose::refresh_stored_head(&head.fields, update, request);
-        head.parse(&text, &RequestHead::default()).ok()??;
-        let version = self.version.clone().refreshed(request, &head.fields, parse_age(update), now);
-        let stored_version =
-            ObjectVersion { response_headers: version.encode_head(&text, now).into(), ..stored.clone() };
-        let object = Arc::new(self.object.with_version(stored_version));
-        let pending_lookup = self.pending_lookup.clone();
-        Some(Self { version, object, looked_up_at: self.looked_up_at, pending_lookup })
-    }
-
-    fn from_stored(object: CachedObject) -> Option<Self> {
-        let head = &object.version().response_headers;
-        let size = object.version().size;
-        let version = VersionMetadata::decode_head(head, size, &mut ResponseHead::default())?;
-        Some(Self::new(version, Arc::new(object)))
-    }
-
-    /// Returns `true` if this in-memory version is newer than the version that an index lookup found in the
-    /// store.
-    fn is_newer_than_lookup_result(&self, stored_object: &CachedObject) -> bool {
-        // If the lookup is still in progress, the origin returned this version after the lookup started, so
-        // this version is newer.
-        self.pending_lookup.as_ref().is_some_and(|lookup| lookup.peek().is_none())
-            || self.object.version().modified > stored_object.version().modified
-    }
-
-    /// Returns the requested byte range if all of it is in the store or is being written to it.
-    fn available_range(&self, requested: RequestedRange) -> Option<Range<u64>> {
-        requested
-            .resolve(self.version.size)
-            .filter(|range| self.object.can_serve_without_origin(range.clone()))
-    }
-}
-
 /// Maintains the in-memory records of stored objects, which determine what is requested from the store and
 /// from the origin.
 impl HttpCacheLayer {
+    /// Returns the record of an object, building it from the disk tier's index if necessary.
     fn object_record(&self, key: &CacheKey) -> Option<Arc<ObjectRecord>> {
+        self.record_in_memory(key).or_else(|| {
+            let disk = self.disk()?;
+            disk.lookup(key)?;
+            // Repeat both lookups under the lock, because an eviction or a response may have come first.
+            let _guard = self.lock_updates();
+            self.record_in_memory(key).or_else(|| {
+                let stored = disk.lookup(key)?;
+                let record = ObjectRecord::from_stored(CachedObject::new(*key, stored.version()))?;
+                let record = if stored.needs_revalidation() { record.without_freshness() } else { record };
+                Some(self.insert_while_locked(*key, record))
+            })
+        })
+    }
+
+    fn record_in_memory(&self, key: &CacheKey) -> Option<Arc<ObjectRecord>> {
         match self.entries.get(key) {
             Some(CacheEntry::Present(entry)) => Some(entry),
             _ => None,
@@ -372,28 +446,6 @@ impl HttpCacheLayer {
             CacheEntry::Absent(_) | CacheEntry::TooSmall => None,
         };
         lookup.filter(|lookup| lookup.peek().is_none())
-    }
-
-    /// Like [`Self::find_cached`], but also requires that the store can be read now.
-    fn find_readable(
-        &self,
-        key: &CacheKey,
-        request: &RequestHead,
-        requested: RequestedRange,
-    ) -> Option<(Arc<ObjectRecord>, Range<u64>)> {
-        self.find_cached(key, request, requested).filter(|_| self.can_read_store())
-    }
-
-    /// Returns the cached version and range that satisfy a request, regardless of the store's health.
-    fn find_cached(
-        &self,
-        key: &CacheKey,
-        request: &RequestHead,
-        requested: RequestedRange,
-    ) -> Option<(Arc<ObjectRecord>, Range<u64>)> {
-        let entry = self.object_record(key).filter(|entry| entry.version.satisfies(request, requested))?;
-        let range = entry.available_range(requested)?;
-        Some((entry, range))
     }
 
     fn insert(&self, key: CacheKey, entry: ObjectRecord) -> Arc<ObjectRecord> {
@@ -429,7 +481,7 @@ impl HttpCacheLayer {
 
     /// Starts looking up the object in the store's index, even if a recent result exists.
     fn force_index_lookup(self: &Arc<Self>, key: CacheKey) -> Option<PendingLookup> {
-        let store = self.store.get().filter(|store| store.are_reads_enabled())?;
+        let store = self.bucket().filter(|store| store.are_reads_enabled())?;
         let (done, lookup) = oneshot::channel();
         let lookup = lookup.shared();
         let cache = Arc::clone(self);
@@ -437,10 +489,12 @@ impl HttpCacheLayer {
         let guard = self.lock_updates();
         match self.entries.get(&key) {
             Some(CacheEntry::Present(entry)) => {
-                self.insert_while_locked(
-                    key,
-                    ObjectRecord::new(entry.version.clone(), Arc::clone(&entry.object)),
-                );
+                let entry = ObjectRecord {
+                    looked_up_at: started_at,
+                    pending_lookup: None,
+                    ..ObjectRecord::clone(&entry)
+                };
+                self.insert_while_locked(key, entry);
             }
             Some(CacheEntry::LookupPending(_, origin_response)) => {
                 self.entries.insert(key, CacheEntry::LookupPending(lookup.clone(), origin_response));
@@ -463,7 +517,7 @@ impl HttpCacheLayer {
         if let Some(CacheEntry::LookupPending(_, Some(response))) = self.entries.get(&key) {
             return self.apply_late_index_lookup(key, stored_object.ok().flatten(), &response);
         }
-        match (self.object_record(&key), stored_object) {
+        match (self.record_in_memory(&key), stored_object) {
             (Some(entry), Ok(Some(stored_object)))
                 if entry.object.version().id == stored_object.version().id =>
             {
@@ -478,8 +532,9 @@ impl HttpCacheLayer {
             (Some(entry), Ok(Some(stored_object))) if entry.is_newer_than_lookup_result(&stored_object) => {
                 // Evict the outdated version from the store. The index would otherwise keep it, and other
                 // sidecars might serve it without revalidation.
-                if let Some(store) = self.store.get()
-                    && entry.object.version().modified <= stored_object.version().modified
+                if let Some(store) = self.bucket()
+                    && (entry.object.version().modified <= stored_object.version().modified
+                        || entry.object.is_empty())
                 {
                     store.evict(key);
                 }
@@ -489,19 +544,34 @@ impl HttpCacheLayer {
             (Some(entry), Ok(Some(stored_object)))
                 if entry.object.version().modified == stored_object.version().modified =>
             {
-                self.store.get().into_iter().for_each(|store| store.evict(key));
+                self.evict_while_locked(key);
                 self.entries.insert(key, CacheEntry::Absent(Instant::now()));
             }
             // The store does not have the object. Keep the in-memory record anyway, because the object may be
             // about to be stored.
-            (Some(entry), Ok(None)) => entry.object.clear_indexed_pieces(),
+            (Some(entry), Ok(None)) => self.forget_indexed_pieces(key, &entry),
             (_, Ok(Some(stored_object))) => {
+                self.disk().into_iter().for_each(|disk| disk.evict(&key));
                 let state = ObjectRecord::from_stored(stored_object)
                     .map_or(CacheEntry::Absent(Instant::now()), |entry| CacheEntry::Present(Arc::new(entry)));
                 self.entries.insert(key, state);
             }
             (Some(_), Err(_)) => {}
             (None, _) => self.entries.insert(key, CacheEntry::Absent(Instant::now())),
+        }
+    }
+
+    /// Records that the store has no index for an object. If it had one, another sidecar may have seen a write,
+    /// so the copies that do not depend on that index must be revalidated. The caller holds the update lock.
+    fn forget_indexed_pieces(&self, key: CacheKey, entry: &ObjectRecord) {
+        let was_stored = !entry.object.is_empty();
+        entry.object.clear_indexed_pieces();
+        if was_stored && entry.object.is_empty() {
+            self.evict_variants_while_locked(&key);
+            if let Some(object) = self.disk_object(entry) {
+                object.require_revalidation();
+                self.insert_while_locked(key, entry.clone().without_freshness());
+            }
         }
     }
 
@@ -516,7 +586,7 @@ impl HttpCacheLayer {
         let stored_object = stored_object.and_then(ObjectRecord::from_stored);
         let is_outdated = |stored_object: &ObjectRecord| stored_object.version.is_outdated_by(response);
         if stored_object.as_ref().is_some_and(is_outdated)
-            && let Some(store) = self.store.get()
+            && let Some(store) = self.bucket()
         {
             store.evict(key);
         }
@@ -530,6 +600,8 @@ impl HttpCacheLayer {
 
     /// Evicts the cached version if `response`, which is not being stored, shows that it is outdated.
     fn evict_if_outdated(&self, key: CacheKey, response: &ResponseHead) {
+        // Load the record if only the disk tier knows the object.
+        self.object_record(&key);
         let guard = self.lock_updates();
         let is_outdated = match self.entries.get(&key) {
             Some(CacheEntry::Present(entry)) => entry.version.is_outdated_by(response),
@@ -566,6 +638,8 @@ impl HttpCacheLayer {
 
     fn is_too_small_to_cache(&self, response: &ResponseHead) -> bool {
         let min_size = self.settings.settings.min_size.bytes();
-        response.status == 200 && matches!(response.framing, Framing::Length(size) if size < min_size)
+        self.disk().is_none()
+            && response.status == 200
+            && matches!(response.framing, Framing::Length(size) if size < min_size)
     }
 }

@@ -21,6 +21,20 @@ pub(super) fn object_path(bucket: &[u8], name: &str) -> Vec<u8> {
     [bucket, b"/", percent_encode(name.as_bytes(), OBJECT_NAME_ENCODE_SET).to_string().as_bytes()].concat()
 }
 
+/// Resolves a `Location` or `Content-Location` against the request's host and path. Returns the target without
+/// a fragment, or `None` if it is on another host.
+pub(super) fn resolve_reference(reference: &[u8], host: &[u8], path: &[u8]) -> Option<Vec<u8>> {
+    let reference = reference.split(|byte| *byte == b'#').next()?;
+    let absolute =
+        [&b"http://"[..], b"https://", b"//"].into_iter().find_map(|start| reference.strip_prefix(start));
+    if let Some(rest) = absolute {
+        let (authority, target) = rest.split_at(memchr::memchr(b'/', rest)?);
+        return authority.eq_ignore_ascii_case(host).then(|| target.to_vec());
+    }
+    let directory_len = if reference.starts_with(b"/") { 0 } else { memchr::memrchr(b'/', path)? + 1 };
+    Some([&path[..directory_len], reference].concat())
+}
+
 /// Re-encodes a path as S3 clients do. For example, a browser's `/@a` becomes `/%40a`.
 pub(super) fn canonicalize(path: &[u8]) -> Cow<'_, [u8]> {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(byte);
@@ -70,6 +84,20 @@ mod tests {
             let canonical = canonicalize(path.as_bytes());
             assert_eq!(String::from_utf8_lossy(&canonical), expected, "{path}");
             assert_eq!(super::canonicalize(&canonical), canonical, "{path}");
+        }
+    }
+
+    #[test]
+    fn resolves_references_on_same_host() {
+        for (reference, expected) in [
+            ("/c?d#e", Some("/c?d")),
+            ("c", Some("/a/c")),
+            ("https://Host:1/c", Some("/c")),
+            ("http://other/c", None),
+            ("//host/c", None),
+        ] {
+            let target = resolve_reference(reference.as_bytes(), b"host:1", b"/a/b");
+            assert_eq!(target.as_deref(), expected.map(str::as_bytes), "{reference}");
         }
     }
 

@@ -20,16 +20,18 @@ const SSE_C_HEADER: &str = "x-amz-server-side-encryption-customer-algorithm";
 pub(crate) struct CacheRequest {
     pub(super) key: CacheKey,
     pub(super) action: CacheAction,
+    /// Whether the response may be served without revalidation.
+    pub(super) is_public: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CacheAction {
     /// A read that may be served from the cache.
     Read(RequestedRange),
-    /// A read that the origin must answer, but whose response may be stored.
+    /// A read that cannot be revalidated, but whose response may be stored.
     ForwardAndStore,
-    /// A read that is too small to benefit from the cache. The object is still looked up, because larger
-    /// reads may follow.
+    /// A HEAD, or a read that is too small to benefit from the bucket. The object is still looked up, because
+    /// larger reads may follow.
     PassThrough,
     /// A request that modifies the object.
     Write,
@@ -40,7 +42,7 @@ pub(super) enum CacheAction {
 }
 
 /// The byte range that a request asks for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum RequestedRange {
     Full,
     /// The first and last byte, inclusive. Without a last byte, the range extends to the end of the object.
@@ -51,7 +53,8 @@ pub(super) enum RequestedRange {
 
 impl CacheRequest {
     /// Classifies a request, or returns `None` if it bypasses the cache.
-    /// \n`origin_id` identifies the backends. Ranges shorter than `min_range_len` are not worth a request to
+    ///
+    /// `origin_id` identifies the origin. Ranges shorter than `min_range_len` are not worth a request to
     /// the store. `public` means that the response may be served without revalidation.
     pub(super) fn classify(
         request: &RequestHead,
@@ -63,7 +66,7 @@ impl CacheRequest {
             Method::Get | Method::Head if request.framing == Framing::None => {}
             // Any method other than GET, HEAD, OPTIONS or CONNECT may modify the object, regardless of the
             // request's headers.
-            Method::Other => return Self::classify_write(request, origin_id),
+            Method::Other => return Self::classify_write(request, origin_id, public),
             Method::Get | Method::Head | Method::Options | Method::Connect => return None,
         }
         if request.requests_upgrade || request.fields.get(SSE_C_HEADER).is_some() {
@@ -74,9 +77,7 @@ impl CacheRequest {
         }
         let key = key::for_request(request, origin_id, public)?;
         if request.method == Method::Head {
-            // Start a cache lookup only for a signed HEAD request, because only S3 clients usually follow a
-            // HEAD with a GET of the same object.
-            return key::is_signed(request).then_some(Self { key, action: CacheAction::PassThrough });
+            return Some(Self { key, action: CacheAction::PassThrough, is_public: public });
         }
         let conditional = CONDITIONAL_HEADERS.iter().any(|name| request.fields.get(name).is_some());
         let action = match request.fields.get("range") {
@@ -87,7 +88,7 @@ impl CacheRequest {
                 range => range.map_or(CacheAction::ForwardAndStore, CacheAction::Read),
             },
         };
-        Some(Self { key, action })
+        Some(Self { key, action, is_public: public })
     }
 
     /// Returns `true` if the request modifies objects. The cache must see such requests from every client.
@@ -97,7 +98,7 @@ impl CacheRequest {
 
     /// Classifies a write. Returns `None` for the parts of a multipart upload, which change nothing until it
     /// is completed.
-    fn classify_write(request: &RequestHead, origin_id: &[u8; 32]) -> Option<Self> {
+    fn classify_write(request: &RequestHead, origin_id: &[u8; 32], is_public: bool) -> Option<Self> {
         let (path, query) = key::split_target(request.path());
         let (is_post, has_param) = (request.method() == b"POST", |expected: &[u8]| {
             key::query_params(query).any(|(name, _)| name.eq_ignore_ascii_case(expected))
@@ -110,13 +111,13 @@ impl CacheRequest {
             true if form::boundary(&request.fields).is_some() => CacheAction::FormUpload,
             _ => CacheAction::Write,
         };
-        Some(Self { key: key::for_object(request.host(), path, origin_id), action })
+        Some(Self { key: key::for_object(request.host(), path, origin_id), action, is_public })
     }
 }
 
 impl RequestedRange {
     /// Parses `bytes=0-9`, `bytes=10-` or `bytes=-5`. Returns `None` for multiple ranges and other units.
-    fn parse(range: &[u8]) -> Option<Self> {
+    pub(super) fn parse(range: &[u8]) -> Option<Self> {
         let (unit, range) = str::from_utf8(range).ok()?.split_once('=')?;
         let (first, last) =
             range.trim().split_once('-').filter(|_| unit.trim().eq_ignore_ascii_case("bytes"))?;
@@ -191,7 +192,7 @@ mod tests {
             ("GET", "/b/k", "Range: bytes=-1\r\n", Some(CacheAction::PassThrough)),
             ("HEAD", "/b/k", SIGNED, Some(CacheAction::PassThrough)),
             ("HEAD", "/b/k?acl", SIGNED, None),
-            ("HEAD", "/b/k", "", None),
+            ("HEAD", "/b/k", "", Some(CacheAction::PassThrough)),
             ("OPTIONS", "/b/k", "", None),
             ("PUT", "/b/k", "Content-Length: 1\r\n", Some(CacheAction::Write)),
             ("DELETE", "/b/k", "", Some(CacheAction::Write)),

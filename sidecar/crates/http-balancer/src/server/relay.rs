@@ -181,7 +181,8 @@ async fn resume_response(
     drop(failed);
     // If the interrupted response came from the cache, the first attempt to resume it is not charged to the
     // retry budget. It is the first time that a backend has to send this body.
-    let mut skip_budget = last_backend.is_none();
+    let is_from_cache = last_backend.is_none();
+    let mut skip_budget = is_from_cache;
     for _ in 0..MAX_RESUMES {
         if !std::mem::take(&mut skip_budget) && !worker.upstream.try_charge_retry_budget(&name) {
             return None;
@@ -201,11 +202,15 @@ async fn resume_response(
         let mut exchange =
             forward(&worker.upstream, client, None, upload, &upstream_request, response).await.ok()?;
         exchange.record_status(response.status);
-        if !resume.is_continued_by(response, received) {
+        let bytes_to_skip = if resume.is_continued_by(response, received) {
+            resume.bytes_to_skip(received)
+        } else if is_from_cache && resume.is_repeated_by(response) {
+            received
+        } else {
             return None;
-        }
+        };
         exchange.record_resumed_response();
-        if !skip_bytes(client, &mut exchange, resume.bytes_to_skip(received)).await {
+        if !skip_bytes(client, &mut exchange, bytes_to_skip).await {
             exchange.record_interruption(&PumpError::Truncated);
             last_backend = exchange.backend_id();
             continue;

@@ -12,7 +12,7 @@ use sidecar_net::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{http2::UpstreamStream, transport::Transport};
+use super::{cached_body::CachedBodyStream, http2::UpstreamStream, transport::Transport};
 use crate::message::{Framing, RequestEdits, RequestHead, ResponseHead, Trailers};
 
 /// Bodies up to this size are copied into the output buffer after the head, which is cheaper than a vectored
@@ -48,6 +48,11 @@ pub(crate) struct OutputBuffer {
 impl BufferedStream {
     pub(crate) fn new(transport: Transport) -> Self {
         Self { transport, input: None, output: OutputBuffer::default(), bytes_written: 0 }
+    }
+
+    pub(crate) fn from_cached_body(mut body: CachedBodyStream) -> Self {
+        let input = body.take_buffer();
+        Self { input, ..Self::new(Transport::Cached(Box::new(body))) }
     }
 
     /// Returns the input that has not been consumed yet.

@@ -7,37 +7,79 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use sidecar_s3_cache::CacheRead;
+use sidecar_net::buffer::{Buffer, SMALL_BUFFER_SIZE};
+use sidecar_s3_cache::{CacheRead, DiskRead, StoreError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Reads the verified blocks of a cached body from the store.
-pub(crate) struct CachedBodyStream {
-    reader: CacheRead,
-    block: Bytes,
+/// Reads the verified bytes of a cached body.
+pub(crate) enum CachedBodyStream {
+    /// A small or empty body that has already been read.
+    Buffered(Option<Buffer>),
+    Disk(DiskRead),
+    Bucket {
+        reader: CacheRead,
+        block: Bytes,
+    },
 }
 
-impl From<CacheRead> for CachedBodyStream {
-    fn from(reader: CacheRead) -> Self {
-        Self { reader, block: Bytes::new() }
+impl CachedBodyStream {
+    pub(crate) fn from_buffer(buffer: Option<Buffer>) -> Self {
+        Self::Buffered(buffer)
+    }
+
+    /// Waits for the first bytes. A small body is read whole, so that it is sent in one write with the head.
+    pub(crate) async fn from_disk(mut reader: DiskRead) -> Result<Self, StoreError> {
+        let Some(length) =
+            usize::try_from(reader.remaining_len()).ok().filter(|length| *length <= SMALL_BUFFER_SIZE)
+        else {
+            reader.prepare().await?;
+            return Ok(Self::Disk(reader));
+        };
+        let mut buffer = Buffer::acquire(SMALL_BUFFER_SIZE);
+        reader.read_all(&mut buffer.spare_mut()[..length]).await?;
+        buffer.mark_filled(length);
+        Ok(Self::Buffered(Some(buffer)))
+    }
+
+    pub(crate) fn from_bucket(reader: CacheRead) -> Self {
+        Self::Bucket { reader, block: Bytes::new() }
+    }
+
+    /// Takes the bytes that have already been read.
+    pub(super) fn take_buffer(&mut self) -> Option<Buffer> {
+        match self {
+            Self::Buffered(buffer) => buffer.take(),
+            Self::Disk(_) | Self::Bucket { .. } => None,
+        }
     }
 }
 
 impl AsyncRead for CachedBodyStream {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        while self.block.is_empty() {
-            match ready!(self.reader.poll_block(context)) {
-                Some(Ok(block)) => self.block = block,
-                Some(Err(error)) => return Poll::Ready(Err(io::Error::other(error))),
-                None => return Poll::Ready(Ok(())),
+        match self.get_mut() {
+            Self::Buffered(_) => {}
+            Self::Disk(reader) => {
+                let count = ready!(reader.poll_read(context, buffer.initialize_unfilled()))
+                    .map_err(io::Error::other)?;
+                buffer.advance(count);
+            }
+            Self::Bucket { reader, block } => {
+                while block.is_empty() {
+                    match ready!(reader.poll_block(context)) {
+                        Some(Ok(next)) => *block = next,
+                        Some(Err(error)) => return Poll::Ready(Err(io::Error::other(error))),
+                        None => return Poll::Ready(Ok(())),
+                    }
+                }
+                let count = block.len().min(buffer.remaining());
+                buffer.put_slice(&block[..count]);
+                block.advance(count);
             }
         }
-        let count = self.block.len().min(buffer.remaining());
-        buffer.put_slice(&self.block[..count]);
-        self.block.advance(count);
         Poll::Ready(Ok(()))
     }
 }

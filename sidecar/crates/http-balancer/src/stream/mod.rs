@@ -11,6 +11,7 @@ mod upload;
 
 pub(super) use self::{
     buffered_stream::BufferedStream,
+    cached_body::CachedBodyStream,
     half_close::{HalfCloseProbe, NextOutput},
     http2::{PeerReset, UnprocessedRequest},
     mirror::{MirrorBufferUsage, MirrorFanout, MirroredBody},

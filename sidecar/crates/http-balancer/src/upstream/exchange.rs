@@ -8,7 +8,6 @@ use std::{
 };
 
 use sidecar_core::balance::{AttemptOutcome, InFlightGuard};
-use sidecar_s3_cache::CacheRead;
 
 use super::{
     grpc_call::{ClientDeadline, GrpcCallGuard},
@@ -18,7 +17,7 @@ use super::{
 use crate::{
     message::{GrpcStatus, ResponseHead},
     metrics::{BackendCounters, CacheCounters},
-    stream::{BodyTap, BufferedStream, PumpError, RequestUpload, Transport},
+    stream::{BodyTap, BufferedStream, CachedBodyStream, PumpError, RequestUpload},
 };
 
 /// A request whose response head has been received. Dropping it closes the connection.
@@ -52,8 +51,8 @@ impl UpstreamExchange {
     }
 
     /// Creates an exchange whose response body is read from the cache.
-    pub(crate) fn from_cache(reading: CacheRead, counters: &Arc<CacheCounters>) -> Self {
-        let stream = BufferedStream::new(Transport::Cached(Box::new(reading.into())));
+    pub(crate) fn from_cache(body: CachedBodyStream, counters: &Arc<CacheCounters>) -> Self {
+        let stream = BufferedStream::from_cached_body(body);
         let source = ResponseSource::Cache(Arc::clone(counters));
         Self { connection: UpstreamConnection::unpooled(stream), source, body_tap: None }
     }

@@ -120,7 +120,11 @@ pub(crate) async fn forward(
     let replayable = !upstream_request.at_most_once
         && upstream_request.retry_policy.allows_retry(upstream_request.request);
     let backends = upstream.backends();
-    let hash_key = backends.picker.hash_header().and_then(|name| upstream_request.request.fields.get(name));
+    let hash_key = match backends.picker.hashes_path() {
+        // The query is left out, because it differs between presigned URLs of the same object.
+        true => upstream_request.request.path().split(|byte| *byte == b'?').next(),
+        false => backends.picker.hash_header().and_then(|name| upstream_request.request.fields.get(name)),
+    };
     let hint = PickHint { hash: hash_key.map(stable_hash), site: upstream_request.site };
     // HTTP/2 supports neither protocol upgrades nor connection-based authentication.
     let requires_http1 =

@@ -85,6 +85,15 @@ impl ResumePlan {
         lines
     }
 
+    /// Returns `true` if the original response was the whole object and `response` repeats it, as it does if
+    /// the backend does not support ranges.
+    pub(crate) fn is_repeated_by(&self, response: &ResponseHead) -> bool {
+        self.body_len == self.object_size
+            && response.status == 200
+            && body_range(response) == Some((0..self.object_size, self.object_size))
+            && response.fields.get("etag") == Some(&self.etag)
+    }
+
     /// Returns `true` if `response` is the exact continuation after `received` bytes.
     pub(crate) fn is_continued_by(&self, response: &ResponseHead, received: u64) -> bool {
         let offset = received - self.bytes_to_skip(received);

@@ -35,6 +35,9 @@ async fn warm_reads_objects_until_cached() {
         assert_eq!(warm(sidecar.address, objects).await, (true, expected.to_owned()));
         wait_until(objects, || fixture.store.state().cache_index_keys().len() == stored).await;
     }
+    fixture.origin.put("/data/private/a", &"a".repeat(1 << 20), "no-store");
+    let (success, error) = warm(sidecar.address, "data/private/").await;
+    assert!(!success && error.contains("only 0 of 1 objects are cached"), "{error}");
     fixture.store.set_fault(Fault::Reject(403, "SignatureDoesNotMatch"));
     let (success, error) = warm(fixture.store.address, "data").await;
     assert!(!success && error.ends_with(": SignatureDoesNotMatch: no"), "{error}");

@@ -46,6 +46,7 @@ pub struct BackendPicker<D> {
     message_range_by_site: Vec<(SiteId, Range<usize>)>,
     algorithm: LbAlgorithm,
     hash_header: Option<Arc<str>>,
+    hashes_path: bool,
     hash_source_ip: bool,
     /// Maximum number of in-flight requests per backend.
     max_requests: usize,
@@ -116,6 +117,7 @@ impl<D> BackendPicker<D> {
             message_range_by_site: Vec::new(),
             algorithm: LbAlgorithm::PowerOfTwoChoices,
             hash_header: None,
+            hashes_path: false,
             hash_source_ip: false,
             max_requests: usize::MAX,
             shared: Arc::default(),
@@ -125,6 +127,11 @@ impl<D> BackendPicker<D> {
     /// Returns the lowercase name of the header to hash, or `None` if header hashing is not configured.
     pub fn hash_header(&self) -> Option<&str> {
         self.hash_header.as_deref()
+    }
+
+    /// Returns `true` if backends are picked by a hash of the request's path.
+    pub fn hashes_path(&self) -> bool {
+        self.hashes_path
     }
 
     /// Returns `true` if backends are picked by a hash of the client's address.
@@ -347,6 +354,7 @@ impl<D> BackendPicker<D> {
         let mut picker = Self {
             algorithm: config.algorithm,
             hash_header: config.hash_header.clone(),
+            hashes_path: config.hashes_path,
             hash_source_ip: config.hashes_source_ip(),
             max_requests: config.limits.max_requests,
             uses_failover: config.uses_failover,

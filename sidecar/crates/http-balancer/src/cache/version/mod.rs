@@ -7,18 +7,18 @@ use std::{
 };
 
 use crds::config::{CacheSettings, KmsObjectPolicy};
+use http::StatusCode;
 use sha2::{Digest, Sha256};
 use sidecar_s3_cache::VersionId;
 
 use super::{
-    control::{CacheControl, parse_age, parse_date, split_list},
+    control::{CacheControl, initial_age, parse_date},
     key::{self, CHECKSUM_MODE, wants_checksums},
     request::RequestedRange,
+    vary::{self, BackendsSalt, VarySelector},
 };
 use crate::{
-    message::{
-        CLIENT_ID_HEADER, Framing, HeaderFields, RequestHead, ResponseHead, is_equivalent_header_name,
-    },
+    message::{Framing, HeaderFields, RequestHead, ResponseHead},
     upstream::body_range,
 };
 
@@ -29,15 +29,37 @@ const MIN_CACHEABLE_OBJECT_AGE: Duration = Duration::from_secs(2);
 /// Length of the timestamp and `Vary` digest that precede a stored head.
 const STORED_HEAD_PREFIX_LEN: usize = 24;
 
+/// Statuses that describe a request or its sender rather than the resource, and so are never stored whole.
+const REQUEST_SPECIFIC_STATUSES: [u16; 12] = [206, 304, 401, 403, 407, 408, 412, 413, 416, 417, 429, 431];
+
+/// The circumstances that decide whether a response may be stored.
+#[derive(Clone, Copy)]
+pub(super) struct StoragePolicy<'a> {
+    pub(super) settings: &'a CacheSettings,
+    pub(super) has_disk: bool,
+    /// Whether the response may be served without revalidation. If so, the request counts as a signed S3
+    /// request only if its signature is in the `Authorization` header.
+    pub(super) is_public: bool,
+    pub(super) salt: BackendsSalt,
+}
+
 /// The validators, size and freshness of one version of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct VersionMetadata {
-    etag: Box<[u8]>,
-    last_modified: Option<Box<[u8]>>,
+    /// The status of the whole response, so never 206.
+    pub(super) status: u16,
+    pub(super) etag: Option<Box<[u8]>>,
+    pub(super) last_modified: Option<Box<[u8]>>,
     version_id: Option<Box<[u8]>>,
+    /// Whether a strong ETag identifies the bytes. Only then can they be merged with those of other responses,
+    /// resumed, shared through the bucket or kept over a restart.
+    pub(super) is_strong: bool,
+    /// Whether the object was modified so shortly before the response that the date proves nothing.
+    is_recently_modified: bool,
     /// Whether checksums were requested. If so, the stored head includes all checksums that the object has.
     pub(super) has_checksums: bool,
     pub(super) size: u64,
+    pub(super) selector: VarySelector,
     freshness: Option<Freshness>,
 }
 
@@ -49,90 +71,87 @@ struct Freshness {
     generated_at: SystemTime,
     /// Whether the response may be served stale while the origin does not respond.
     allows_stale: bool,
-    /// Names of the request headers that the response varies on. `vary_digest` is a hash of their values.
-    vary_headers: Box<[u8]>,
-    vary_digest: [u8; 16],
+}
+
+impl StoragePolicy<'_> {
+    /// Returns `true` if there is a bucket and it accepts responses of this length.
+    pub(super) fn fits_bucket(&self, length: u64) -> bool {
+        let settings = self.settings;
+        settings.has_bucket() && (settings.min_size.bytes()..=settings.max_size.bytes()).contains(&length)
+    }
 }
 
 impl VersionMetadata {
-    /// Returns the version and byte range of a response, or `None` if it is not cacheable.
-    /// \n`public` means that the response may be served without revalidation. If it is set, the request
-    /// counts as a signed S3 request only if its signature is in the `Authorization` header.
+    /// Returns the version and byte range of the response to a GET, or `None` if it is not cacheable.
     pub(super) fn from_cacheable_response(
         request: &RequestHead,
         response: &ResponseHead,
-        settings: &CacheSettings,
-        public: bool,
+        policy: StoragePolicy<'_>,
         now: SystemTime,
     ) -> Option<(Self, Range<u64>)> {
-        let Framing::Length(length) = response.framing else { return None };
+        let length = body_len(response)?;
         // Check the size first, because this check is cheap and often rules out most responses.
-        if !(settings.min_size.bytes()..=settings.max_size.bytes()).contains(&length) || length == 0 {
+        if !policy.has_disk && !policy.fits_bucket(length) {
             return None;
         }
-        let (range, size) = body_range(response)?;
+        let is_strong = is_strong(response, length);
+        let (range, size) = match is_strong {
+            true => body_range(response)?,
+            // Outside public prefixes, a 304 to a date or a weak ETag would not prove that the caller gets the
+            // same bytes as the client that filled the cache.
+            false if policy.has_disk && policy.is_public && has_storable_status(request, response) => {
+                (0..length, length)
+            }
+            false => return None,
+        };
         // Some S3 services answer a `partNumber` request with a 200, as if the part were the whole object. Do
         // not cache such a response.
-        if response.status != 206 && key::has_part_number(request) {
-            return None;
-        }
-        let fields = &response.fields;
-        let request_directives = CacheControl::from_headers(&request.fields);
-        let response_directives = CacheControl::from_headers(fields);
-        let has = |name: &str| fields.get(name).is_some();
-        let is_signed = if public { key::is_signed_by_header(request) } else { key::is_signed(request) };
-        let is_private = has("set-cookie")
-            || response.uses_connection_auth
-            || has("x-amz-server-side-encryption-customer-algorithm")
-            || has_unmatchable_vary(fields)
-            || request.fields.get("authorization").is_some()
-                && !is_signed
-                && !response_directives.allows_sharing_authenticated();
-        let kms = fields.get("x-amz-server-side-encryption").is_some_and(|kind| kind.starts_with(b"aws:kms"));
-        if request_directives.no_store
-            || response_directives.forbids_shared_caching()
-            || is_private
-            || kms && settings.kms_objects == KmsObjectPolicy::Bypass
+        if response.status != 206 && key::has_part_number(request) || !is_shareable(request, response, policy)
         {
             return None;
         }
-        let version = Self::from_response(request, response, size, now)?;
-        let generated_at = fields.get("date").and_then(parse_date).unwrap_or(now);
-        let modified_at = version.last_modified.as_deref().and_then(parse_date);
-        modified_at
-            .is_none_or(|modified_at| modified_at + MIN_CACHEABLE_OBJECT_AGE <= generated_at)
-            .then_some((version, range))
+        let version = Self::from_response(request, response, size, policy.salt, now);
+        let is_useful = match is_strong {
+            true => !version.is_recently_modified,
+            false => version.freshness.is_some() || version.conditional_header().is_some(),
+        };
+        is_useful.then_some((version, range))
     }
 
-    /// Extracts the version from a response. Requires a strong ETag.
     fn from_response(
         request: &RequestHead,
         response: &ResponseHead,
         size: u64,
+        salt: BackendsSalt,
         now: SystemTime,
-    ) -> Option<Self> {
+    ) -> Self {
         let fields = &response.fields;
         let header = |name: &str| fields.get(name).map(Box::from);
-        Some(Self {
-            etag: fields.strong_etag()?.into(),
+        let generated_at = fields.get("date").and_then(parse_date).unwrap_or(now);
+        let modified_at = fields.get("last-modified").and_then(parse_date);
+        Self {
+            status: if response.status == 206 { 200 } else { response.status },
+            etag: header("etag"),
             last_modified: header("last-modified"),
             version_id: header("x-amz-version-id"),
+            is_strong: is_strong(response, size),
+            is_recently_modified: modified_at.is_some_and(|at| at + MIN_CACHEABLE_OBJECT_AGE > generated_at),
             // Checksums cover the entire object and are not sent with partial responses.
             has_checksums: response.status == 200 && wants_checksums(request),
             size,
-            freshness: Freshness::from_headers(
-                fields,
-                vary_digest_and_headers(fields, &request.fields),
-                parse_age(fields),
-                now,
-            ),
-        })
+            selector: VarySelector::new(fields, &request.fields, salt),
+            freshness: Freshness::from_headers(fields, initial_age(fields, now), now),
+        }
     }
 
-    /// Returns the ID that distinguishes this version from others of the same object in the store.
+    /// Returns the ID that distinguishes this version from others of the same object. Without a strong ETag,
+    /// the ID is random, so that the bytes of different responses are never combined.
     pub(super) fn store_version_id(&self) -> VersionId {
+        if !self.is_strong {
+            return fastrand::u128(..).to_be_bytes();
+        }
         let mut digest = Sha256::new();
-        for part in [Some(&self.etag), self.last_modified.as_ref(), self.version_id.as_ref()] {
+        for part in [&self.etag, &self.last_modified, &self.version_id].map(Option::as_ref) {
             digest.update(part.map_or(u64::MAX, |part| part.len() as u64).to_be_bytes());
             digest.update(part.map_or(&[][..], |part| part));
         }
@@ -148,9 +167,14 @@ impl VersionMetadata {
             .map_or(0, |since| since.as_secs())
     }
 
-    /// Returns the `If-None-Match` header line that revalidates this version.
-    pub(super) fn if_none_match_header(&self) -> Vec<u8> {
-        [b"If-None-Match: ", &*self.etag, b"\r\n"].concat()
+    /// Returns the name and value of the header that revalidates this version, if there is one.
+    pub(super) fn conditional_header(&self) -> Option<(&'static [u8], &[u8])> {
+        match (&self.etag, &self.last_modified) {
+            _ if self.status != 200 => None,
+            (Some(etag), _) => Some((b"If-None-Match", etag)),
+            (None, Some(date)) if !self.is_recently_modified => Some((b"If-Modified-Since", date)),
+            _ => None,
+        }
     }
 
     /// Returns `true` if a response, which may be a 304, refers to this version of the object. Besides the
@@ -162,7 +186,9 @@ impl VersionMetadata {
             fields.get(name).is_none_or(|value| expected.as_deref() == Some(value))
         };
         // Some services omit the ETag or `Last-Modified` from a 304.
-        (fields.get("etag") == Some(&self.etag) || response.status == 304 && fields.get("etag").is_none())
+        self.status == 200
+            && (fields.get("etag") == self.etag.as_deref()
+                || response.status == 304 && fields.get("etag").is_none())
             && matches("last-modified", &self.last_modified)
             && matches("x-amz-version-id", &self.version_id)
     }
@@ -170,7 +196,7 @@ impl VersionMetadata {
     /// Returns `true` if a response shows that this version was deleted, replaced or made uncacheable.
     pub(super) fn is_outdated_by(&self, response: &ResponseHead) -> bool {
         match response.status {
-            404 | 410 => true,
+            404 | 410 => response.status != self.status,
             200 | 206 | 304 => {
                 CacheControl::from_headers(&response.fields).forbids_shared_caching()
                     || !self.is_confirmed_by(response)
@@ -186,15 +212,25 @@ impl VersionMetadata {
         self,
         request: &RequestHead,
         fields: &HeaderFields,
+        salt: BackendsSalt,
         age: Duration,
         now: SystemTime,
     ) -> Self {
         let is_shareable = request.fields.get("authorization").is_none()
             || key::is_signed_by_header(request)
             || CacheControl::from_headers(fields).allows_sharing_authenticated();
-        let freshness =
-            Freshness::from_headers(fields, vary_digest_and_headers(fields, &request.fields), age, now);
-        Self { freshness: freshness.filter(|_| is_shareable), ..self }
+        let freshness = Freshness::from_headers(fields, age, now).filter(|_| is_shareable);
+        Self { freshness, selector: VarySelector::new(fields, &request.fields, salt), ..self }
+    }
+
+    /// Returns a copy that is not served again until the origin has confirmed it.
+    #[must_use]
+    pub(super) fn without_freshness(self) -> Self {
+        Self { freshness: None, ..self }
+    }
+
+    pub(super) fn has_freshness(&self) -> bool {
+        self.freshness.is_some()
     }
 
     /// Returns `true` if this version matches the request's `If-Match` header and includes checksums if the
@@ -206,8 +242,9 @@ impl VersionMetadata {
 
     /// Returns `true` if the request has no `If-Match` or names only this version. Quotes are ignored,
     /// because the AWS SDK for Java 1.x strips them and S3 accepts that.
-    pub(super) fn passes_if_match(&self, request: &RequestHead) -> bool {
-        request.fields.get_all("if-match").all(|tag| strip_quotes(tag) == strip_quotes(&self.etag))
+    fn passes_if_match(&self, request: &RequestHead) -> bool {
+        let etag = self.etag.as_deref().filter(|_| self.is_strong).map(strip_quotes);
+        request.fields.get_all("if-match").all(|tag| Some(strip_quotes(tag)) == etag)
     }
 
     /// Returns the response's age if it may be served for this request without revalidation. Set
@@ -215,19 +252,16 @@ impl VersionMetadata {
     pub(super) fn age_if_servable(
         &self,
         request: &RequestHead,
+        salt: BackendsSalt,
         now: SystemTime,
         allow_stale: bool,
     ) -> Option<Duration> {
         let freshness = self.freshness.as_ref()?;
-        let request_directives = CacheControl::from_headers(&request.fields);
         let age = now.duration_since(freshness.generated_at).unwrap_or_default();
-        let vary_matches =
-            hash_header_values(&freshness.vary_headers, &request.fields) == freshness.vary_digest;
-        let client_accepts =
-            !request_directives.no_cache && request_directives.max_age.is_none_or(|max_age| age <= max_age);
-        let is_servable =
-            now < freshness.expires_at && client_accepts || allow_stale && freshness.allows_stale;
-        (vary_matches && is_servable).then_some(age)
+        let remaining = freshness.expires_at.duration_since(now).unwrap_or_default();
+        let is_servable = CacheControl::from_headers(&request.fields).accepts(age, remaining)
+            || allow_stale && freshness.allows_stale;
+        (is_servable && self.selector.matches(&request.fields, salt)).then_some(age)
     }
 
     /// Encodes `head` for the store, prefixed with the generation time and the `Vary` digest, which the head
@@ -235,8 +269,7 @@ impl VersionMetadata {
     pub(super) fn encode_head(&self, head: &[u8], now: SystemTime) -> Vec<u8> {
         let generated_at = self.freshness.as_ref().map_or(now, |freshness| freshness.generated_at);
         let generated_secs = generated_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let vary_digest = self.freshness.as_ref().map_or([0; 16], |freshness| freshness.vary_digest);
-        [&generated_secs.to_be_bytes()[..], &vary_digest, head].concat()
+        [&generated_secs.to_be_bytes()[..], &self.selector.digest.to_be_bytes(), head].concat()
     }
 
     /// Decodes the output of [`VersionMetadata::encode_head`] and parses the head into `response`.
@@ -246,15 +279,15 @@ impl VersionMetadata {
         let generated_at = UNIX_EPOCH.checked_add(Duration::from_secs(u64::from_be_bytes(*generated_at)))?;
         let empty_request = RequestHead::default();
         let length = response.parse(head, &empty_request).ok()??;
-        let is_valid = response.status == 200 && response.framing == Framing::Length(size);
-        if length != head.len() || !is_valid {
+        if length != head.len() || response.status == 206 || body_len(response) != Some(size) {
             return None;
         }
-        let mut version = Self::from_response(&empty_request, response, size, generated_at)?;
+        let mut version =
+            Self::from_response(&empty_request, response, size, BackendsSalt::default(), generated_at);
         version.has_checksums = response.fields.get(CHECKSUM_MODE).is_some();
-        if let Some(freshness) = &mut version.freshness {
-            freshness.vary_digest = vary_digest.try_into().ok()?;
-        }
+        version.selector.digest = u128::from_be_bytes(vary_digest.try_into().ok()?);
+        // The stored time already accounts for the age on arrival.
+        version.freshness = Freshness::from_headers(&response.fields, Duration::ZERO, generated_at);
         Some(version)
     }
 }
@@ -262,61 +295,67 @@ impl VersionMetadata {
 impl Freshness {
     /// Derives the freshness from response headers. Returns `None` if the response must always be
     /// revalidated. `age` is the response's age on arrival.
-    fn from_headers(
-        fields: &HeaderFields,
-        vary_digest: ([u8; 16], Box<[u8]>),
-        age: Duration,
-        now: SystemTime,
-    ) -> Option<Self> {
+    fn from_headers(fields: &HeaderFields, age: Duration, now: SystemTime) -> Option<Self> {
         let response_directives = CacheControl::from_headers(fields);
-        if response_directives.forbids_shared_caching() || has_unmatchable_vary(fields) {
+        if response_directives.forbids_shared_caching() || vary::is_unmatchable(fields) {
             return None;
         }
         let generated_at = now.checked_sub(age)?;
-        let expires_at = generated_at.checked_add(response_directives.freshness_lifetime(fields)?)?;
+        let expires_at = generated_at.checked_add(response_directives.freshness_lifetime(fields, now)?)?;
         let allows_stale =
             !response_directives.must_revalidate && response_directives.shared_max_age.is_none();
-        let (vary_digest, vary_headers) = vary_digest;
-        Some(Self { expires_at, generated_at, allows_stale, vary_headers, vary_digest })
+        Some(Self { expires_at, generated_at, allows_stale })
     }
+}
+
+/// Returns the length of the body of a response to a GET, if it is known in advance.
+fn body_len(response: &ResponseHead) -> Option<u64> {
+    match response.framing {
+        Framing::Length(length) => Some(length),
+        Framing::None => Some(0),
+        Framing::Chunked | Framing::UntilClose => None,
+    }
+}
+
+fn is_strong(response: &ResponseHead, length: u64) -> bool {
+    matches!(response.status, 200 | 206) && length > 0 && response.fields.strong_etag().is_some()
+}
+
+/// Returns `true` if the status allows storing the whole response (RFC 9111, 3). Errors and redirects are
+/// shared only if the request was anonymous, because its credentials may have caused them.
+fn has_storable_status(request: &RequestHead, response: &ResponseHead) -> bool {
+    let is_understood =
+        StatusCode::from_u16(response.status).is_ok_and(|status| status.canonical_reason().is_some());
+    (200..600).contains(&response.status)
+        && !REQUEST_SPECIFIC_STATUSES.contains(&response.status)
+        && response.fields.get("content-range").is_none()
+        && (response.status == 200 || request.fields.get("authorization").is_none())
+        && (is_understood || !CacheControl::from_headers(&response.fields).must_understand)
+}
+
+/// Returns `true` if nothing in the exchange restricts the response to its own client.
+fn is_shareable(request: &RequestHead, response: &ResponseHead, policy: StoragePolicy<'_>) -> bool {
+    let fields = &response.fields;
+    let response_directives = CacheControl::from_headers(fields);
+    let has = |name: &str| fields.get(name).is_some();
+    let is_signed =
+        if policy.is_public { key::is_signed_by_header(request) } else { key::is_signed(request) };
+    let is_private = has("set-cookie")
+        || response.uses_connection_auth
+        || has("x-amz-server-side-encryption-customer-algorithm")
+        || vary::is_unmatchable(fields)
+        || request.fields.get("authorization").is_some()
+            && !is_signed
+            && !response_directives.allows_sharing_authenticated();
+    let kms = fields.get("x-amz-server-side-encryption").is_some_and(|kind| kind.starts_with(b"aws:kms"));
+    !(CacheControl::from_headers(&request.fields).no_store
+        || response_directives.forbids_shared_caching()
+        || is_private
+        || kms && policy.settings.kms_objects == KmsObjectPolicy::Bypass)
 }
 
 fn strip_quotes(tag: &[u8]) -> &[u8] {
     tag.strip_prefix(b"\"").and_then(|tag| tag.strip_suffix(b"\"")).unwrap_or(tag)
-}
-
-/// Returns `true` if a cached copy of the response can never be matched to a later request. This is the case
-/// for `Vary: *`. It is also the case if `Vary` names the client identity header, because the sidecar adds
-/// that header and the client's request does not contain it.
-fn has_unmatchable_vary(fields: &HeaderFields) -> bool {
-    fields
-        .get_all("vary")
-        .flat_map(split_list)
-        .any(|name| name == b"*" || is_equivalent_header_name(name, CLIENT_ID_HEADER))
-}
-
-fn vary_digest_and_headers(response: &HeaderFields, request: &HeaderFields) -> ([u8; 16], Box<[u8]>) {
-    // Treat the response as varying on `Origin` unless it allows any origin. Many servers send `Vary: Origin`
-    // only if the request has an `Origin` header, and browsers reject a response that was meant for another
-    // origin.
-    let allows_any_origin = response.get("access-control-allow-origin") == Some(b"*");
-    let implicit_vary = (!allows_any_origin).then_some(&b"origin"[..]);
-    let names = implicit_vary.into_iter().chain(response.get_all("vary")).collect::<Vec<_>>().join(&b","[..]);
-    (hash_header_values(&names, request), names.into())
-}
-
-/// Hashes the request's values for all headers in `names`.
-fn hash_header_values(names: &[u8], request: &HeaderFields) -> [u8; 16] {
-    let mut digest = Sha256::new();
-    for name in split_list(names).filter_map(|name| str::from_utf8(name).ok()) {
-        for value in request.get_all(name) {
-            digest.update((value.len() as u64).to_be_bytes());
-            digest.update(value);
-        }
-        digest.update(u64::MAX.to_be_bytes());
-    }
-    let digest: [u8; 32] = digest.finalize().into();
-    digest.first_chunk().copied().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -11,6 +11,12 @@ fn settings() -> CacheSettings {
     .unwrap()
 }
 
+const NO_SALT: BackendsSalt = BackendsSalt(0);
+
+fn policy(settings: &CacheSettings, is_public: bool) -> StoragePolicy<'_> {
+    StoragePolicy { settings, has_disk: false, is_public, salt: NO_SALT }
+}
+
 fn parse_heads(request: &str, status: &str, lines: &str) -> (RequestHead, ResponseHead) {
     let mut request_head = RequestHead::default();
     let mut response = ResponseHead::default();
@@ -25,7 +31,7 @@ fn now() -> SystemTime {
 
 fn cacheable_version(request: &str, lines: &str) -> Option<VersionMetadata> {
     let (request, response) = parse_heads(request, "200", lines);
-    VersionMetadata::from_cacheable_response(&request, &response, &settings(), false, now())
+    VersionMetadata::from_cacheable_response(&request, &response, policy(&settings(), false), now())
         .map(|(version, _)| version)
 }
 
@@ -70,7 +76,8 @@ fn query_signature_cannot_publish_authenticated_response() {
     let text = b"GET /?AWSAccessKeyId=a HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer b\r\n\r\n";
     request.parse(text).unwrap().unwrap();
     let is_cacheable = |public| {
-        VersionMetadata::from_cacheable_response(&request, &response, &settings(), public, now()).is_some()
+        VersionMetadata::from_cacheable_response(&request, &response, policy(&settings(), public), now())
+            .is_some()
     };
     assert_eq!([is_cacheable(false), is_cacheable(true)], [true, false]);
 }
@@ -82,7 +89,7 @@ fn partial_response_keeps_range_without_checksums() {
         let (request, response) =
             parse_heads("x-amz-checksum-mode: ENABLED\r\nRange: bytes=0-9\r\n", "206", &lines);
         let cacheable =
-            VersionMetadata::from_cacheable_response(&request, &response, &settings(), false, now());
+            VersionMetadata::from_cacheable_response(&request, &response, policy(&settings(), false), now());
         cacheable.map(|(version, range)| (version.has_checksums, version.size, range))
     };
     assert_eq!(cacheable_range("0-9/10"), Some((false, 10, 0..10)));
@@ -146,12 +153,17 @@ fn revalidation_refreshes_freshness() {
         let mut head = ResponseHead::default();
         let stored = parse_heads("", "200", &lines).1;
         let update_head = parse_heads("", "304", update).1;
-        let text = compose::refresh_stored_head(&stored.fields, &update_head.fields, &request);
+        let text = compose::refresh_stored_head(&stored, &update_head.fields, &request);
         head.parse(&text, &request).unwrap().unwrap();
-        let refreshed =
-            version.clone().refreshed(&request, &head.fields, parse_age(&update_head.fields), later);
+        let refreshed = version.clone().refreshed(
+            &request,
+            &head.fields,
+            NO_SALT,
+            initial_age(&update_head.fields, later),
+            later,
+        );
         let is_servable = |after: u64| {
-            refreshed.age_if_servable(&request, later + Duration::from_secs(after), false).is_some()
+            refreshed.age_if_servable(&request, NO_SALT, later + Duration::from_secs(after), false).is_some()
         };
         assert_eq!(is_servable(0), seconds.is_some(), "{update}");
         assert!(seconds.is_none_or(|seconds| is_servable(seconds - 1) && !is_servable(seconds)), "{update}");
@@ -187,7 +199,8 @@ fn servable_while_fresh_and_vary_matches() {
     let version = cacheable_version("Origin: b\r\n", &lines).unwrap();
     let servable_age = |request: &str, seconds: u64, allow_stale: bool| {
         let (request, _) = parse_heads(request, "200", &lines);
-        let age = version.age_if_servable(&request, now() + Duration::from_secs(seconds), allow_stale);
+        let age =
+            version.age_if_servable(&request, NO_SALT, now() + Duration::from_secs(seconds), allow_stale);
         age.map(|age| age.as_secs())
     };
     assert_eq!(servable_age("Origin: b\r\n", 39, false), Some(59));
@@ -199,10 +212,11 @@ fn servable_while_fresh_and_vary_matches() {
     assert_eq!(servable_age("Origin: b\r\nPragma: no-cache\r\n", 0, false), None);
     let strict = cacheable_version("", &lines.replace("max-age=60", "max-age=60, must-revalidate")).unwrap();
     let (request, _) = parse_heads("", "200", &lines);
-    assert_eq!(strict.age_if_servable(&request, now() + Duration::from_secs(40), true), None);
+    assert_eq!(strict.age_if_servable(&request, NO_SALT, now() + Duration::from_secs(40), true), None);
     assert_eq!(
         cacheable_version("", &format!("{OBJECT_HEADERS}Content-Length: 10\r\n")).unwrap().age_if_servable(
             &request,
+            NO_SALT,
             now(),
             true
         ),
@@ -215,7 +229,7 @@ fn implicitly_varies_on_origin_header() {
     let object = format!("{OBJECT_HEADERS}Content-Length: 10\r\nCache-Control: max-age=60\r\n");
     let is_servable = |first: &str, lines: &str, next: &str| {
         let version = cacheable_version(first, &format!("{object}{lines}")).unwrap();
-        version.age_if_servable(&parse_heads(next, "200", &object).0, now(), false).is_some()
+        version.age_if_servable(&parse_heads(next, "200", &object).0, NO_SALT, now(), false).is_some()
     };
     let a = "Origin: http://a\r\n";
     let b = "Origin: http://b\r\n";
@@ -234,7 +248,7 @@ fn initial_age_survives_storage() {
     let stored = version.encode_head(format!("HTTP/1.1 200 X\r\n{lines}\r\n").as_bytes(), now());
     let decoded = VersionMetadata::decode_head(&stored, 10, &mut ResponseHead::default()).unwrap();
     let age = |seconds| {
-        decoded.age_if_servable(&RequestHead::default(), now() + Duration::from_secs(seconds), false)
+        decoded.age_if_servable(&RequestHead::default(), NO_SALT, now() + Duration::from_secs(seconds), false)
     };
     assert_eq!((age(9), age(10)), (Some(Duration::from_secs(59)), None));
 }
@@ -252,5 +266,32 @@ fn stored_head_round_trips() {
         [(&stored[..], 11), (&stored[..stored.len() - 1], 10), (&stored[..20], 10), (&[], 10)]
     {
         assert_eq!(VersionMetadata::decode_head(stored, size, &mut head), None);
+    }
+}
+
+#[test]
+fn weak_responses_need_public_prefix_and_disk() {
+    const FRESH: &str = "Cache-Control: max-age=60\r\n";
+    let settings = settings();
+    for (request, status, lines, expected) in [
+        ("", "200", FRESH, true),
+        ("", "200", "ETag: W/\"a\"\r\n", true),
+        ("", "200", "Last-Modified: Sun, 06 Nov 1994 08:00:00 GMT\r\n", true),
+        ("", "200", "Last-Modified: Sun, 06 Nov 1994 09:00:00 GMT\r\n", false),
+        ("", "200", "", false),
+        ("", "404", FRESH, true),
+        ("", "404", "ETag: \"a\"\r\n", false),
+        (SIGNED, "404", FRESH, false),
+        ("", "403", FRESH, false),
+        ("", "206", "Cache-Control: max-age=60\r\nContent-Range: bytes 0-9/20\r\n", false),
+        ("", "599", "Cache-Control: max-age=60, must-understand\r\n", false),
+    ] {
+        let (request, response) = parse_heads(request, status, &format!("{lines}Content-Length: 10\r\n"));
+        let is_cacheable = |has_disk, is_public| {
+            let policy = StoragePolicy { has_disk, ..policy(&settings, is_public) };
+            VersionMetadata::from_cacheable_response(&request, &response, policy, now()).is_some()
+        };
+        let actual = [is_cacheable(true, true), is_cacheable(true, false), is_cacheable(false, true)];
+        assert_eq!(actual, [expected, false, false], "{status} {lines}");
     }
 }

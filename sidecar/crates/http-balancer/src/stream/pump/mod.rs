@@ -4,6 +4,7 @@
 
 mod error;
 mod replay;
+mod sendfile;
 mod splice;
 mod tap;
 mod tee;
@@ -52,6 +53,8 @@ pub(crate) struct BodyPump {
     pipe: Option<Pipe>,
     /// Whether splicing is disabled because no suitable pipe was available.
     splice_disabled: bool,
+    /// Whether a body from the disk cache is waiting for the sink.
+    is_sendfile_blocked: bool,
     /// Size limit for a body of unknown length. A declared length is checked before the transfer starts.
     max_bytes: u64,
     /// Bytes read so far of an HTTP/2 body of unknown length.
@@ -120,6 +123,7 @@ impl BodyPump {
             bytes_sent: 0,
             pipe: None,
             splice_disabled: false,
+            is_sendfile_blocked: false,
             max_bytes: u64::MAX,
             unsized_body_bytes_read: 0,
             is_retryable: false,
@@ -262,7 +266,7 @@ impl BodyPump {
     pub(crate) fn is_blocked_on_sink(&self, sink: &BufferedStream) -> bool {
         let has_pending =
             self.sendable_input_len > 0 || !self.pending_replay.is_empty() || !sink.is_flushed();
-        has_pending || self.pipe.as_ref().is_some_and(|pipe| !pipe.is_empty())
+        has_pending || self.is_sendfile_blocked || self.pipe.as_ref().is_some_and(|pipe| !pipe.is_empty())
     }
 
     /// Forwards as much as possible. Ready once the body has been fully read. The source can then be
@@ -317,6 +321,9 @@ impl BodyPump {
             if self.awaits_trailers() {
                 ready!(source.transport.poll_stream_end(context)).map_err(PumpError::Source)?;
                 self.handle_eof(source)?;
+                continue;
+            }
+            if ready!(self.poll_sendfile(context, source, sink))? {
                 continue;
             }
             if self.prepare_splice(source, sink) {

@@ -1,10 +1,15 @@
 //! S3 cache tests, using a mock origin that authorizes users and a mock store with fault injection.
 
 mod credential_renewal;
+mod disk;
+mod disk_failures;
+mod grants;
 mod oracle;
 mod origin;
+mod public;
 mod reset_origin;
 mod sharing;
+mod stored_entries;
 mod support;
 mod writes;
 

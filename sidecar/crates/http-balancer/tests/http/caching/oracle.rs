@@ -46,8 +46,11 @@ struct Scenario {
 
 impl Scenario {
     async fn new(seed: u64, fault: Option<OriginFault>) -> Self {
+        Self::with_settings(seed, fault, json!({"timeout": "50ms"})).await
+    }
+
+    async fn with_settings(seed: u64, fault: Option<OriginFault>, settings: serde_json::Value) -> Self {
         let store = MockS3::start().await;
-        let settings = json!({"timeout": "50ms"});
         let origin = MockOrigin::start(fault).await;
         let sites = vec![TestSite::new("primary", &[origin.sidecar_facing_address])];
         let other = TestSidecar::start_with(cache_listener(&store, settings.clone()), None, sites);
@@ -198,6 +201,17 @@ async fn responses_always_match_origin() {
     let seed = seed();
     println!("reproduce with SEED={seed}");
     let hits = Scenario::new(seed, None).await.run().await.unwrap();
+    assert!(hits > STEPS / 50, "only {hits} cache hits");
+}
+
+#[tokio::test]
+async fn responses_match_origin_with_disk_tier() {
+    let seed = seed();
+    println!("reproduce with SEED={seed}");
+    let directory = tempfile::tempdir().unwrap();
+    // Only the larger objects go to the bucket too.
+    let settings = json!({"timeout": "50ms", "minSize": 100_000, "local": {"directory": directory.path(), "capacity": "1Mi"}});
+    let hits = Scenario::with_settings(seed, None, settings).await.run().await.unwrap();
     assert!(hits > STEPS / 50, "only {hits} cache hits");
 }
 

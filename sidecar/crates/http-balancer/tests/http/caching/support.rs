@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use crds::config::{Cache, HttpListener, InlineCacheKeys};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use testkit::s3::{BUCKET, MockS3};
 
 use super::origin::{MockOrigin, OriginObject};
-use crate::support::{HttpMessage, TestSidecar, TestSite, listener_config, wait_until};
+use crate::support::{HttpMessage, TestSidecar, TestSite, listener_config, wait_until, with_step_timeout};
 
 /// A modification time far enough in the past that no second write can fall within the same second.
 pub(super) const OLD_MTIME: i64 = 1_600_000_000;
@@ -31,7 +32,39 @@ pub(super) fn cache_listener(store: &MockS3, overrides: Value) -> HttpListener {
     }
 }
 
+/// Returns a listener that caches responses in `directory`. `overrides` is merged into the cache settings.
+pub(super) fn disk_cache_listener(directory: &TempDir, overrides: Value) -> HttpListener {
+    let mut cache = json!({"timeout": "20s", "local": {}});
+    cache.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
+    cache["local"]["directory"] = json!(directory.path());
+    listener_config("test", 0, json!({"cache": cache, "outlierDetection": {"errors": 0}}))
+}
+
 impl CacheFixture {
+    /// Creates a fixture whose sidecar has only a disk tier.
+    pub(super) async fn on_disk(overrides: Value) -> (Self, TempDir) {
+        let directory = tempfile::tempdir().unwrap();
+        let listener = disk_cache_listener(&directory, overrides);
+        (Self::with_listener(MockS3::start().await, listener).await, directory)
+    }
+
+    /// Sends a GET and returns the statuses with which the origin responded meanwhile.
+    pub(super) async fn origin_statuses(&self, user: &str, path: &str, headers: &str) -> Vec<u16> {
+        self.origin.take_statuses();
+        self.request(user, path, headers).await;
+        self.origin.take_statuses()
+    }
+
+    /// Repeats a GET until the origin responds with `statuses`.
+    pub(super) async fn request_until(&self, path: &str, statuses: &[u16]) {
+        let repeated = async { while self.origin_statuses("alice", path, "").await != statuses {} };
+        with_step_timeout(&format!("the origin to respond with {statuses:?}"), repeated).await;
+    }
+
+    pub(super) fn set_cache_control(&self, path: &str, value: &str) {
+        self.origin.state().objects.get_mut(path).unwrap().cache_control = Some(value.to_owned());
+    }
+
     pub(super) async fn new(overrides: Value) -> Self {
         let store = MockS3::start().await;
         let listener = cache_listener(&store, overrides);

@@ -1,0 +1,79 @@
+//! The disk space of a policy's caches: an emptyDir that the sidecar gets, or one of the pod's own volumes.
+
+use std::path::{Component, Path};
+
+use crds::{
+    names::volumes,
+    policy::{HttpListenerSpec, SidecarPolicySpec, VolumeMount},
+};
+use serde_json::{Value, json};
+
+use super::InjectError;
+
+/// The size of the volume as a percentage of the caches' capacity. The kubelet evicts a pod that exceeds the
+/// size, so the volume has room for file system overhead.
+const VOLUME_SIZE_PERCENT: u64 = 110;
+
+/// The emptyDir for all caches that name no directory.
+pub(super) struct CacheVolume<'a> {
+    /// The name and cache capacity, in bytes, of each listener that uses the volume.
+    shares: Vec<(&'a str, u64)>,
+}
+
+impl<'a> CacheVolume<'a> {
+    /// Returns `None` if no cache needs the volume.
+    pub(super) fn for_policy(policy: &'a SidecarPolicySpec) -> Option<Self> {
+        let shares = policy.http.iter().filter_map(|listener| {
+            let disk = listener.cache.as_ref()?.settings.disk_tier()?;
+            disk.directory.is_none().then(|| (listener.name.as_str(), disk.capacity.bytes()))
+        });
+        let mut shares: Vec<_> = shares.collect();
+        // The order of the listeners must not affect the template hash.
+        shares.sort_unstable();
+        (!shares.is_empty()).then_some(Self { shares })
+    }
+
+    pub(super) fn size_mib(&self) -> u64 {
+        let mebibytes: u64 = self.shares.iter().map(|(_, bytes)| bytes.div_ceil(1 << 20)).sum();
+        (mebibytes * VOLUME_SIZE_PERCENT).div_ceil(100)
+    }
+
+    pub(super) fn volume(&self) -> Value {
+        json!({"name": volumes::CACHE, "emptyDir": {"sizeLimit": format!("{}Mi", self.size_mib())}})
+    }
+
+    pub(super) fn env_var(&self) -> Value {
+        let shares: Vec<_> = self.shares.iter().map(|(name, bytes)| format!("{name}={bytes}")).collect();
+        json!({"name": volumes::CACHE_SHARES_VARIABLE, "value": shares.join(",")})
+    }
+}
+
+/// Fails if a cache names a directory in which the sidecar cannot write.
+pub(super) fn check_directories(policy: &SidecarPolicySpec) -> Result<(), InjectError> {
+    for listener in &policy.http {
+        if let Some(directory) = custom_directory(listener)
+            && mount_for(policy, listener).is_none_or(|mount| mount.read_only)
+        {
+            return Err(InjectError::CacheDirectoryNotMounted { listener: listener.name.clone(), directory });
+        }
+    }
+    Ok(())
+}
+
+/// Returns the mount that contains the cache directory of `listener`, if it names one.
+pub(super) fn mount_for<'a>(
+    policy: &'a SidecarPolicySpec,
+    listener: &HttpListenerSpec,
+) -> Option<&'a VolumeMount> {
+    let directory = custom_directory(listener)?;
+    let directory = Path::new(&directory);
+    if directory.components().any(|component| component == Component::ParentDir) {
+        return None;
+    }
+    let mounts = policy.injection.volume_mounts.iter();
+    mounts.filter(|mount| directory.starts_with(&mount.mount_path)).max_by_key(|mount| mount.mount_path.len())
+}
+
+fn custom_directory(listener: &HttpListenerSpec) -> Option<String> {
+    listener.cache.as_ref()?.settings.disk_tier()?.directory
+}

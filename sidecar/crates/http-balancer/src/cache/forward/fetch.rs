@@ -1,0 +1,339 @@
+//! Sends reads to the origin, and stores or revalidates cached responses along the way.
+//!
+//! If the requested range is known to be cached, a conditional request goes to the origin while the read
+//! starts. Otherwise the request is forwarded unchanged, and the object is looked up in the store's index at
+//! the same time.
+
+use std::{mem, sync::Arc, time::Duration};
+
+use tokio::time::timeout;
+
+use super::{
+    CacheForwarder,
+    serve::{PendingRead, ServeReason, is_in_bucket},
+};
+use crate::{
+    cache::{
+        collapse::MissRole,
+        compose::{self, MissReason},
+        control::CacheControl,
+        copy::CacheFillTap,
+        record::ObjectRecord,
+        request::{CacheAction, RequestedRange},
+    },
+    message::{RequestEdits, ResponseHead},
+    metrics::CacheResult,
+    upstream::{ForwardError, UpstreamExchange, UpstreamRequest, body_range},
+};
+
+/// Minimum body size for abandoning the origin's response and reading the body from the cache instead. Doing
+/// so closes the backend connection.
+const MIN_BYTES_TO_PREFER_CACHED_BODY: u64 = 4 << 20;
+
+/// After a start, misses wait this long in total for the disk tier to load its index.
+const MAX_LOAD_WAIT: Duration = Duration::from_secs(1);
+
+impl CacheForwarder<'_> {
+    pub(super) async fn fetch(&mut self, action: CacheAction) -> Result<UpstreamExchange, ForwardError> {
+        let result = match action {
+            CacheAction::Read(requested) => self.fetch_cacheable(requested).await,
+            _ => self.fetch_unchanged(action == CacheAction::ForwardAndStore).await,
+        };
+        match result {
+            Err(error) if self.is_public && is_backend_failure(&error) => {
+                self.serve_stale().await.ok_or(error)
+            }
+            result => result,
+        }
+    }
+
+    /// Forwards a request that cannot be made conditional.
+    async fn fetch_unchanged(&mut self, may_store: bool) -> Result<UpstreamExchange, ForwardError> {
+        if !may_store || self.is_public {
+            // Start the lookup now, so that the next request or an outage does not have to wait for it.
+            self.select_record();
+            let _ = self.cache.start_index_lookup(self.key);
+        }
+        let exchange = self.send_to_origin().await?;
+        self.cache.record_result(CacheResult::Bypass);
+        if may_store {
+            return Ok(self.forward_and_store(exchange, MissReason::Unusable));
+        }
+        self.select_key_for_response();
+        self.cache.evict_if_outdated(self.key, self.response);
+        self.record_grant(self.response);
+        Ok(exchange)
+    }
+
+    async fn fetch_cacheable(&mut self, requested: RequestedRange) -> Result<UpstreamExchange, ForwardError> {
+        let cache = self.cache;
+        let mut pending = self.find_revalidatable();
+        if pending.is_none() && self.wait_for_indexes().await {
+            pending = self.find_revalidatable();
+        }
+        let mut _leader = None;
+        if pending.is_none() && cache.disk().is_some() {
+            match cache.pending_misses.join(self.primary_key, requested) {
+                MissRole::Leader(guard) => _leader = Some(guard),
+                MissRole::Follower(leader) => {
+                    let waited = cache.pending_misses.wait_for_leader(self.primary_key, leader);
+                    self.client.deadlines.with_total_timeout(waited).await;
+                    if let Some(exchange) = self.serve_without_origin().await {
+                        return Ok(exchange);
+                    }
+                }
+                MissRole::Independent => {}
+            }
+            // A leader may also have finished on another thread just now.
+            pending = self.find_revalidatable();
+        }
+        match pending {
+            Some((pending, condition)) => {
+                _leader = None;
+                self.revalidate(pending, &condition).await
+            }
+            None => self.forward_unmodified().await,
+        }
+    }
+
+    /// Starts reading the cached answer if the origin can confirm it. Also returns the header line that asks
+    /// for that.
+    fn find_revalidatable(&mut self) -> Option<(PendingRead, Vec<u8>)> {
+        let record = self.select_record()?;
+        let version = &record.version;
+        let (name, value) = version.conditional_header()?;
+        // A weak validator identifies a response only among those to the same request and from the same
+        // backends.
+        let is_applicable = version.is_strong
+            || self.is_public && version.selector.matches(&self.request().fields, self.salt);
+        if !is_applicable || self.request().signature().covers(name) {
+            return None;
+        }
+        Some((self.start_read(&record)?, [name, b": ", value, b"\r\n"].concat()))
+    }
+
+    /// Looks the object up in the bucket, and waits briefly for that and for the disk's index. Returns `true`
+    /// if it waited.
+    async fn wait_for_indexes(&mut self) -> bool {
+        let deadlines = &self.client.deadlines;
+        let loading = self.cache.disk().filter(|disk| !disk.is_loaded());
+        if let Some(disk) = loading {
+            let max_wait = MAX_LOAD_WAIT.saturating_sub(disk.time_since_open());
+            let _ = deadlines.with_total_timeout(timeout(max_wait, disk.wait_until_loaded())).await;
+            self.cache.object_record(&self.key);
+        }
+        let lookup = self.cache.start_index_lookup(self.key).zip(self.cache.latency.max_lookup_wait());
+        let has_waited = loading.is_some() || lookup.is_some();
+        if let Some((lookup, max_wait)) = lookup {
+            let _ = deadlines.with_total_timeout(timeout(max_wait, lookup)).await;
+        }
+        has_waited
+    }
+
+    /// Revalidates a cached object with the origin while the read from the cache is in progress.
+    async fn revalidate(
+        &mut self,
+        pending: PendingRead,
+        condition: &[u8],
+    ) -> Result<UpstreamExchange, ForwardError> {
+        let cached = Arc::clone(&pending.record);
+        if let Some(variant) =
+            self.variant_key(&cached).filter(|_| self.is_public && self.key == self.primary_key)
+        {
+            // Another sidecar may have stored this request's own variant.
+            let _ = self.cache.start_index_lookup(variant);
+        }
+        let extra = [self.upstream_request.edits.extra_lines, condition].concat();
+        let upstream_request = UpstreamRequest {
+            edits: RequestEdits { extra_lines: &extra, ..self.upstream_request.edits },
+            ..self.upstream_request
+        };
+        let exchange = self.send(upstream_request).await?;
+        if self.response.status == 412 && self.request().fields.get("if-match").is_some() {
+            // Either the object has changed, or the origin rejects the client's `If-Match` combined with our
+            // `If-None-Match`.
+            exchange.record_status(412);
+            exchange.report_completion();
+            drop(exchange);
+            return self.fall_back_to_origin(MissReason::Unusable).await;
+        }
+        if self.response.status != 304 {
+            drop(pending);
+            // A concurrent request may already be storing the new version.
+            if self.cache.disk().is_some()
+                && let Some(cached_body) = self.try_read_cached_body_instead(&exchange).await
+            {
+                return Ok(cached_body);
+            }
+            self.cache.record_result(CacheResult::Miss);
+            return Ok(self.forward_and_store(exchange, MissReason::Stale));
+        }
+        let update = mem::take(self.response);
+        exchange.record_status(update.status);
+        exchange.finish(update.keep_alive);
+        if !cached.version.is_confirmed_by(&update) {
+            return self.fall_back_to_origin(MissReason::Stale).await;
+        }
+        if let Some(exchange) = self.serve(pending, ServeReason::Revalidated(&update)).await {
+            self.apply_revalidation(&cached, &update);
+            self.record_grant(&update);
+            return Ok(exchange);
+        }
+        if self.cache.is_store_healthy() && !self.cache.can_read_store() {
+            return self.fall_back_to_origin(MissReason::Busy).await;
+        }
+        // The read failed, so other parts of the object may be missing too. Reload the index.
+        let _ = self.cache.force_index_lookup(self.key);
+        self.fall_back_to_origin(MissReason::Partial).await
+    }
+
+    async fn fall_back_to_origin(&mut self, reason: MissReason) -> Result<UpstreamExchange, ForwardError> {
+        self.cache.record_result(reason.result());
+        let exchange = self.send_to_origin().await?;
+        Ok(self.forward_and_store(exchange, reason))
+    }
+
+    /// Forwards the request unchanged. If the response turns out to be cached, its body is served from the
+    /// cache.
+    async fn forward_unmodified(&mut self) -> Result<UpstreamExchange, ForwardError> {
+        let exchange = self.send_to_origin().await?;
+        if self.cache.is_still_too_small_to_cache(&self.key, self.response) {
+            self.response.add_header("Cache-Status", MissReason::NotCached.cache_status(false));
+            self.cache.record_result(CacheResult::Miss);
+            return Ok(exchange);
+        }
+        if let Some(cached_body) = self.try_read_cached_body_instead(&exchange).await {
+            return Ok(cached_body);
+        }
+        let reason = self.miss_reason();
+        self.cache.record_result(reason.result());
+        Ok(self.forward_and_store(exchange, reason))
+    }
+
+    /// Determines why the cache did not serve the request, after the origin has responded.
+    fn miss_reason(&mut self) -> MissReason {
+        let Some(cached) = self.select_record() else { return MissReason::NotCached };
+        let is_on_disk = self.cache.disk_object(&cached).is_some();
+        match self.evaluate(&cached) {
+            _ if !is_on_disk && cached.object.is_empty() => MissReason::NotCached,
+            _ if !cached.version.is_strong => MissReason::Stale,
+            None => MissReason::Unusable,
+            Some(_) if is_on_disk && self.cache.disk().is_some_and(|disk| !disk.are_reads_enabled()) => {
+                MissReason::StoreDown
+            }
+            Some(answer) if !is_in_bucket(&cached, &answer) => MissReason::Partial,
+            Some(_) if !self.cache.is_store_healthy() => MissReason::StoreDown,
+            Some(_) if !self.cache.can_read_store() => MissReason::Busy,
+            Some(_) => MissReason::Unusable,
+        }
+    }
+
+    /// Starts reading the body of the origin's response from the cache, if it is cached and large enough to
+    /// be worth it. The caller then drops the `origin` exchange.
+    async fn try_read_cached_body_instead(&mut self, origin: &UpstreamExchange) -> Option<UpstreamExchange> {
+        let (range, size) = body_range(self.response)?;
+        if range.end - range.start < MIN_BYTES_TO_PREFER_CACHED_BODY {
+            return None;
+        }
+        let cached = self.select_record()?;
+        let version = &cached.version;
+        if !version.is_strong || size != version.size || !version.is_confirmed_by(self.response) {
+            return None;
+        }
+        let pending = self.start_read(&cached).filter(|pending| pending.answer.body_range(size) == range)?;
+        let exchange = self.open_body(pending).await?;
+        origin.record_status(self.response.status);
+        origin.report_completion();
+        self.record_grant(self.response);
+        self.response.add_header("Cache-Status", compose::STATUS_BODY_FROM_STORE);
+        self.cache.record_result(CacheResult::Hit);
+        Some(exchange)
+    }
+
+    /// Applies the headers of a 304 to a cached object, or evicts the object if it is no longer cacheable.
+    fn apply_revalidation(&self, cached: &ObjectRecord, update: &ResponseHead) {
+        if CacheControl::from_headers(&update.fields).forbids_shared_caching() {
+            return self.cache.evict(self.key);
+        }
+        // Update the cached headers only for objects under a public prefix. For all other objects, the next
+        // 304 supplies these headers again.
+        if self.is_public
+            // A different version may have been cached in the meantime.
+            && self.cache.object_record(&self.key).is_some_and(|current| current.id() == cached.id())
+            && let Some(refreshed) = cached.refreshed(self.request(), &update.fields, self.salt)
+        {
+            self.cache.save_head_on_disk(&self.cache.insert(self.key, refreshed));
+            self.evict_if_overtaken();
+        }
+    }
+
+    /// Passes the origin's response to the client and stores any parts that are not cached yet.
+    fn forward_and_store(&mut self, exchange: UpstreamExchange, reason: MissReason) -> UpstreamExchange {
+        self.select_key_for_response();
+        let fill = self.cache.start_fill(self.key, self.request(), self.response, self.is_public);
+        let is_overtaken = self.evict_if_overtaken();
+        let fill = fill.filter(|_| !is_overtaken);
+        if fill.is_none() {
+            self.cache.evict_if_outdated(self.key, self.response);
+            self.cache.remember_if_too_small_to_cache(self.key, self.response);
+            self.apply_forwarded_304();
+        }
+        if self.cache.disk().is_some() && matches!(self.response.status, 200 | 206) {
+            self.cache.pending_misses.record_response(self.primary_key, fill.is_some());
+        }
+        self.record_grant(self.response);
+        let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
+        self.response.add_header("Cache-Status", reason.cache_status(is_stored));
+        match fill {
+            Some(fill) => exchange.with_body_tap(Box::new(fill)),
+            None => exchange,
+        }
+    }
+
+    /// Refreshes the cached version if the origin has confirmed it to a client's own conditional request.
+    fn apply_forwarded_304(&self) {
+        if self.response.status == 304
+            && let Some(cached) =
+                self.confirmed_record(self.response).filter(|_| self.response.fields.get("etag").is_some())
+        {
+            self.apply_revalidation(&cached, self.response);
+        }
+    }
+
+    fn confirmed_record(&self, response: &ResponseHead) -> Option<Arc<ObjectRecord>> {
+        let record = self.cache.object_record(&self.key)?;
+        (record.version.is_strong && record.version.is_confirmed_by(response)).then_some(record)
+    }
+
+    /// Records a grant if `response` shows that the caller may read the cached version.
+    fn record_grant(&self, response: &ResponseHead) {
+        let (Some(ticket), Some(lifetime)) = (&self.ticket, self.cache.grant_lifetime()) else { return };
+        // A 304 without an ETag may refer to another version if the condition was the client's own.
+        let is_conclusive = match response.status {
+            200 | 206 => true,
+            304 => response.fields.get("etag").is_some() || !self.has_own_condition(),
+            _ => false,
+        };
+        if is_conclusive {
+            let record = self.confirmed_record(response);
+            self.cache.grants.record(
+                ticket,
+                response,
+                record.as_ref().map(|record| (record.id(), &*record.head)),
+                lifetime,
+            );
+        }
+    }
+
+    fn has_own_condition(&self) -> bool {
+        ["if-none-match", "if-modified-since"].iter().any(|name| self.request().fields.get(name).is_some())
+    }
+}
+
+fn is_backend_failure(error: &ForwardError) -> bool {
+    match error {
+        ForwardError::Rejected(rejection) => rejection.is_backend_failure(),
+        ForwardError::Reset(_) => true,
+        ForwardError::ClientDisconnected => false,
+    }
+}

@@ -1,0 +1,111 @@
+//! `revalidateAfter`: hits without an origin request, for callers that the origin has recently authorized.
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::support::{CacheFixture, format_request};
+use crate::support::HttpMessage;
+
+const NONE: [u16; 0] = [];
+
+async fn granted(interval: &str) -> (CacheFixture, TempDir) {
+    let (cached, directory) = CacheFixture::on_disk(json!({"revalidateAfter": interval})).await;
+    cached.put("/b/k", "content");
+    assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [200]);
+    (cached, directory)
+}
+
+async fn head(cached: &CacheFixture, user: &str) -> HttpMessage {
+    let mut client = cached.sidecar.client().await;
+    client.send(format_request("HEAD", user, "/b/k", "")).await;
+    client.receive_head().await
+}
+
+#[tokio::test]
+async fn grant_covers_only_its_caller() {
+    let (cached, _directory) = granted("1h").await;
+    let resigned = "Authorization: AWS4-HMAC-SHA256 Credential=alice/x, SignedHeaders=host;range, Signature=z\r\n\
+                    X-Amz-Date: 1\r\namz-sdk-invocation-id: 2\r\nRange: bytes=1-2\r\n";
+    assert_eq!(cached.request("", "/b/k", resigned).await.text(), "on");
+    assert_eq!(cached.origin.take_statuses(), NONE);
+    for (user, headers, expected) in [
+        ("bob", "", 403),
+        ("", "", 403),
+        ("alice", "X-Amz-Security-Token: a\r\n", 304),
+        ("alice", "X-Amz-Security-Token: b\r\n", 304),
+        ("alice", "Cookie: a=b\r\n", 304),
+        ("alice", "X-Unknown: a\r\n", 304),
+        ("alice", "Cache-Control: no-cache\r\n", 304),
+    ] {
+        assert_eq!(cached.origin_statuses(user, "/b/k", headers).await, [expected], "{user} {headers}");
+    }
+    let presigned = "/b/k?X-Amz-Credential=alice%2Fx&X-Amz-Signature=y";
+    for _ in 0..2 {
+        assert_eq!(cached.origin_statuses("", presigned, "").await, [304]);
+    }
+}
+
+#[tokio::test]
+async fn hits_do_not_extend_grant() {
+    let (cached, _directory) = granted("300ms").await;
+    cached.origin.state().readers.clear();
+    cached.request_until("/b/k", &[403]).await;
+}
+
+#[tokio::test]
+async fn denial_drops_grant() {
+    let (cached, _directory) = granted("1h").await;
+    cached.origin.state().readers.clear();
+    assert_eq!(head(&cached, "alice").await.status(), 403);
+    assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [403]);
+}
+
+#[tokio::test]
+async fn head_grant_repeats_response() {
+    let (cached, _directory) = granted("1h").await;
+    let first = head(&cached, "alice").await;
+    let second = head(&cached, "alice").await;
+    assert_eq!(cached.origin.take_statuses(), [200]);
+    assert_eq!((second.header("etag"), second.header("content-length")), (first.header("etag"), Some("7")));
+    assert_eq!(head(&cached, "bob").await.status(), 403);
+}
+
+#[tokio::test]
+async fn cache_control_shortens_grant() {
+    let (cached, _directory) = granted("1h").await;
+    for value in ["no-cache", "max-age=0"] {
+        let path = format!("/b/{value}");
+        cached.put(&path, "content");
+        cached.set_cache_control(&path, value);
+        for expected in [200, 304, 304] {
+            assert_eq!(cached.origin_statuses("alice", &path, "").await, [expected], "{value}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn write_or_reload_drops_all_grants() {
+    let (mut cached, _directory) = granted("1h").await;
+    let mut client = cached.sidecar.client().await;
+    client.send(format_request("PUT", "alice", "/b/other", "Content-Length: 0\r\n")).await;
+    client.receive().await.unwrap();
+    assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [304]);
+    assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, NONE);
+    cached.sidecar.reconfigure(|_| {});
+    assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [304]);
+}
+
+#[tokio::test]
+async fn read_during_write_gets_no_lasting_grant() {
+    let (cached, _directory) = granted("1h").await;
+    // The interim response shows that the write has reached the origin.
+    let mut writer = cached.sidecar.client().await;
+    writer
+        .send(format_request("PUT", "alice", "/b/other", "Content-Length: 1\r\nExpect: 100-continue\r\n"))
+        .await;
+    assert_eq!(writer.receive_head().await.status(), 100);
+    assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [304]);
+    writer.send("a").await;
+    writer.receive().await.unwrap();
+    assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [304]);
+}

@@ -1,0 +1,106 @@
+//! Copies a response into chunks for the writer thread. The client never waits for the disk: if the memory
+//! for queued chunks runs out, bytes are skipped, and stored when the next client reads them.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed, mpsc::Sender};
+
+use super::{
+    store::FillRegistration,
+    writer::{Chunk, Command},
+};
+use crate::metrics::AbandonReason;
+
+pub(super) const MAX_CHUNK_BYTES: u64 = 256 << 10;
+
+/// A response being written to the disk. Dropping it keeps the bytes that have arrived.
+pub struct DiskFill {
+    registration: Arc<FillRegistration>,
+    commands: Sender<Command>,
+    /// Object offset of the next byte to arrive.
+    offset: u64,
+    chunk: Option<Chunk>,
+    has_skipped_bytes: bool,
+}
+
+impl DiskFill {
+    pub(super) fn new(registration: FillRegistration, commands: Sender<Command>) -> Self {
+        let offset = registration.progress.received.load(Relaxed);
+        Self { registration: Arc::new(registration), commands, offset, chunk: None, has_skipped_bytes: false }
+    }
+
+    pub fn needs_more_bytes(&self) -> bool {
+        self.offset < self.registration.progress.end
+    }
+
+    /// Copies the next bytes of the response. Never blocks.
+    pub fn push(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() && self.needs_more_bytes() {
+            let Some((buffer, max_len)) = self.write_buffer() else { return self.skip(bytes.len()) };
+            let (part, rest) = bytes.split_at(bytes.len().min(max_len));
+            buffer.extend_from_slice(part);
+            self.commit_written_bytes(part.len());
+            bytes = rest;
+        }
+    }
+
+    /// Returns a buffer and the maximum number of response bytes that the caller may append to it, or `None`
+    /// if there is no memory. After appending, call [`Self::commit_written_bytes`].
+    pub fn write_buffer(&mut self) -> Option<(&mut Vec<u8>, usize)> {
+        if self.chunk.is_none() && self.needs_more_bytes() {
+            let length = (self.registration.progress.end - self.offset).min(MAX_CHUNK_BYTES);
+            self.chunk = Chunk::try_new(&self.registration, self.offset, length as usize);
+        }
+        let chunk = self.chunk.as_mut()?;
+        let max_len = chunk.max_len - chunk.bytes.len();
+        Some((&mut chunk.bytes, max_len))
+    }
+
+    /// Records that `count` bytes were appended to the write buffer.
+    pub fn commit_written_bytes(&mut self, count: usize) {
+        self.advance(count);
+        let is_full = self.chunk.as_ref().is_some_and(|chunk| chunk.bytes.len() == chunk.max_len);
+        if self.registration.progress.has_waiter.swap(false, Relaxed) || is_full {
+            self.send_chunk();
+        }
+    }
+
+    /// Records that the body is stalled because the client is not reading.
+    pub fn mark_client_stalled(&mut self) {
+        self.registration.progress.is_client_stalled.store(true, Relaxed);
+    }
+
+    fn skip(&mut self, count: usize) {
+        self.registration.progress.is_shareable.store(false, Relaxed);
+        self.has_skipped_bytes = true;
+        self.advance(count);
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.offset += count as u64;
+        self.registration.progress.received.store(self.offset, Relaxed);
+        self.registration.progress.is_client_stalled.store(false, Relaxed);
+    }
+
+    /// Queues the current chunk, unless its bytes are already stored.
+    fn send_chunk(&mut self) {
+        let object = &self.registration.object;
+        if let Some(chunk) = self.chunk.take().filter(|chunk| object.first_gap(chunk.range()).is_some()) {
+            // Sending fails only if the writer has panicked, which the hang detection reports.
+            let _ = self.commands.send(Command::Write(chunk));
+        }
+    }
+}
+
+impl Drop for DiskFill {
+    fn drop(&mut self) {
+        self.send_chunk();
+        let FillRegistration { store, progress, .. } = &*self.registration;
+        if self.has_skipped_bytes {
+            store.record_abandoned_fill(AbandonReason::NoMemory);
+        } else if self.needs_more_bytes() {
+            progress.is_shareable.store(false, Relaxed);
+            store.record_abandoned_fill(AbandonReason::IncompleteBody);
+        } else {
+            store.stats.record_fill(0);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The format of a segment's index file. Performs no I/O.
+//!
+//! ```text
+//! "SIDEDISK" 1
+//! per object: key: 32 bytes | version ID: 16 bytes | size: u64 | last modified: u64 | head is complete: u8
+//!             head length: u32 | head | extent count: u32
+//!             per extent: start: u64 | position: u64 | length: u32 | CRC-32: u32
+//! CRC-32 of all preceding bytes: u32
+//! ```
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::segment::{ExtentSpan, MAX_EXTENT_BYTES};
+use crate::{CacheKey, ObjectVersion};
+
+/// The last byte is the format version. A segment with any other version is deleted.
+const MAGIC: &[u8] = b"SIDEDISK\x01";
+
+/// The extents of one object in one segment.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct IndexEntry {
+    pub(super) key: CacheKey,
+    pub(super) version: ObjectVersion,
+    pub(super) spans: Vec<ExtentSpan>,
+}
+
+pub(super) fn encode(entries: impl IntoIterator<Item = IndexEntry>) -> Vec<u8> {
+    let mut bytes = MAGIC.to_vec();
+    for IndexEntry { key, version, spans } in entries {
+        bytes.put_slice(&key.0);
+        bytes.put_slice(&version.id);
+        bytes.put_u64(version.size);
+        bytes.put_u64(version.modified);
+        bytes.put_u8(version.has_complete_headers.into());
+        // The limits on heads and on a segment's metadata keep both counts far below 2^32.
+        bytes.put_u32(version.response_headers.len() as u32);
+        bytes.put_slice(&version.response_headers);
+        bytes.put_u32(spans.len() as u32);
+        for span in spans {
+            bytes.put_u64(span.start);
+            bytes.put_u64(span.position);
+            bytes.put_u32(span.length);
+            bytes.put_u32(span.crc);
+        }
+    }
+    bytes.put_u32(crc32fast::hash(&bytes));
+    bytes
+}
+
+/// Returns `None` if the file is damaged.
+pub(super) fn decode(file: &[u8]) -> Option<Vec<IndexEntry>> {
+    let (content, crc) = file.split_last_chunk()?;
+    let mut rest =
+        content.strip_prefix(MAGIC).filter(|_| crc32fast::hash(content) == u32::from_be_bytes(*crc))?;
+    let mut entries = Vec::new();
+    while !rest.is_empty() {
+        entries.push(decode_entry(&mut rest)?);
+    }
+    Some(entries)
+}
+
+fn decode_entry(bytes: &mut &[u8]) -> Option<IndexEntry> {
+    let key = CacheKey(bytes.split_off(..32)?.try_into().ok()?);
+    let id = bytes.split_off(..16)?.try_into().ok()?;
+    let size = bytes.try_get_u64().ok()?;
+    let modified = bytes.try_get_u64().ok()?;
+    let has_complete_headers = bytes.try_get_u8().ok()? != 0;
+    let head_len = bytes.try_get_u32().ok()? as usize;
+    let response_headers = Bytes::copy_from_slice(bytes.split_off(..head_len)?);
+    let count = bytes.try_get_u32().ok()?;
+    let spans = (0..count).map(|_| decode_span(bytes, size)).collect::<Option<_>>()?;
+    Some(IndexEntry {
+        key,
+        version: ObjectVersion { id, size, modified, response_headers, has_complete_headers },
+        spans,
+    })
+}
+
+fn decode_span(bytes: &mut &[u8], object_size: u64) -> Option<ExtentSpan> {
+    let span = ExtentSpan {
+        start: bytes.try_get_u64().ok()?,
+        position: bytes.try_get_u64().ok()?,
+        length: bytes.try_get_u32().ok()?,
+        crc: bytes.try_get_u32().ok()?,
+    };
+    span.position.checked_add(span.length.into())?;
+    let end = span.start.checked_add(span.length.into())?;
+    ((1..=MAX_EXTENT_BYTES).contains(&span.length) && end <= object_size).then_some(span)
+}

@@ -1,0 +1,185 @@
+//! The disk tier of a cache. Like the bucket tier, it is independent of HTTP and of access control.
+//!
+//! One [thread](writer) appends response bodies to [segment files](segment) and evicts whole segments, so no
+//! byte is ever overwritten. Each segment has an [index file](index_file), from which a restarted sidecar
+//! recovers its objects. [Reads](read) run on the caller's thread while the bytes are in the page cache.
+
+mod fill;
+mod index_file;
+mod location;
+mod maintenance;
+mod object;
+mod read;
+mod segment;
+mod slot;
+mod store;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::{
+    fs, io,
+    ops::Range,
+    sync::{Arc, atomic::Ordering::Relaxed, mpsc::Sender},
+    time::Duration,
+};
+
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::oneshot,
+    task::JoinSet,
+    time::timeout,
+};
+
+pub use self::{
+    fill::DiskFill, location::DiskSettings, maintenance::DiskDirectory, object::DiskObject, read::DiskRead,
+};
+use self::{
+    store::DiskStore,
+    writer::{Command, Writer},
+};
+use crate::{CacheKey, CacheStoreMetrics, ObjectVersion, StoreError, metrics::AbandonReason};
+
+/// The disk counts as hung if the writer thread has made no progress for this long.
+const WRITER_HANG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// One listener's cache on disk. Its methods can be called from any thread and never wait for the disk.
+pub struct DiskCache {
+    store: Arc<DiskStore>,
+    /// The writer thread exits once this sender and those of all fills are dropped.
+    commands: Sender<Command>,
+    /// Background tasks, aborted when the cache is dropped.
+    _tasks: JoinSet<()>,
+}
+
+impl DiskCache {
+    /// Starts the cache's threads, which load existing entries in the background. Must be called on a Tokio
+    /// runtime.
+    pub fn open(settings: DiskSettings, metrics: &CacheStoreMetrics) -> io::Result<Arc<Self>> {
+        // Exceeding a file size limit must fail the write instead of killing the process. Tokio never removes
+        // a signal handler.
+        drop(signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?);
+        let store = Arc::new(DiskStore::new(settings, metrics));
+        let commands = Writer::spawn(&store)?;
+        let mut tasks = JoinSet::new();
+        tasks.spawn(run_read_probes(Arc::clone(&store)));
+        tasks.spawn(run_write_probes(Arc::clone(&store), commands.clone()));
+        Ok(Arc::new(Self { store, commands, _tasks: tasks }))
+    }
+
+    /// Applies new limits. The directory must be the same.
+    pub fn reconfigure(&self, settings: DiskSettings) {
+        self.store.settings.store(Arc::new(settings));
+    }
+
+    /// Returns `true` once the entries of an earlier process have been loaded.
+    pub fn is_loaded(&self) -> bool {
+        *self.store.is_loaded.borrow()
+    }
+
+    pub fn time_since_open(&self) -> Duration {
+        Duration::from_millis(self.store.now_ms())
+    }
+
+    pub async fn wait_until_loaded(&self) {
+        // Cannot fail, because the store owns the sender.
+        let _ = self.store.is_loaded.subscribe().wait_for(|is_loaded| *is_loaded).await;
+    }
+
+    /// Returns the version of an object that is stored or being stored.
+    pub fn lookup(&self, key: &CacheKey) -> Option<Arc<DiskObject>> {
+        self.store.objects.read().get(key).cloned()
+    }
+
+    /// Starts reading `range`. Returns `None` if the disk is failing or some bytes are neither stored nor
+    /// about to be. Unless the caller `can_resume` from another source, all bytes must have nearly arrived.
+    pub fn read(&self, object: Arc<DiskObject>, range: Range<u64>, can_resume: bool) -> Option<DiskRead> {
+        self.are_reads_enabled().then(|| DiskRead::start(&self.store, object, range, can_resume))?
+    }
+
+    /// Starts storing `range` of a version, which replaces any other version. Only a version that
+    /// `is_persistent` survives a restart. Returns `None` if the range is already stored or cannot be.
+    pub fn start_fill(
+        &self,
+        key: CacheKey,
+        version: &ObjectVersion,
+        is_persistent: bool,
+        range: Range<u64>,
+    ) -> Option<DiskFill> {
+        if let Err(reason) = self.check_admission(range.end - range.start) {
+            self.store.record_abandoned_fill(reason);
+            self.store.remove_if(&key, |object| object.id() != version.id);
+            return None;
+        }
+        let registration = self.store.register_fill(key, version, is_persistent, range)?;
+        Some(DiskFill::new(registration, self.commands.clone()))
+    }
+
+    fn check_admission(&self, length: u64) -> Result<(), AbandonReason> {
+        let settings = self.store.settings.load();
+        if length > settings.capacity / 2 {
+            Err(AbandonReason::TooLarge)
+        } else if !self.store.write_breaker.is_closed() || !self.are_reads_enabled() || self.is_writer_hung()
+        {
+            Err(AbandonReason::StoreDown)
+        } else if self.store.fill_memory_in_use.load(Relaxed) > settings.fill_memory / 4 * 3 {
+            // The rest of the memory is left to running fills, because a response with gaps yields no hit.
+            Err(AbandonReason::NoMemory)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Forgets an object. Reads in progress can finish, and the space is freed along with its segments.
+    pub fn evict(&self, key: &CacheKey) {
+        self.store.remove_if(key, |_| true);
+    }
+
+    pub fn are_reads_enabled(&self) -> bool {
+        self.store.read_breaker.is_closed()
+    }
+
+    /// Returns a message for each current failure of the disk.
+    pub fn outage_messages(&self) -> impl Iterator<Item = String> {
+        let directory = self.store.settings.load().directory.display().to_string();
+        let hung = self.is_writer_hung().then(|| format!("cache writes to {directory} hang; check the disk"));
+        let breakers = [&self.store.read_breaker, &self.store.write_breaker];
+        breakers.into_iter().filter_map(|breaker| breaker.current_outage_message()).chain(hung)
+    }
+
+    fn is_writer_hung(&self) -> bool {
+        let idle_ms = self.store.now_ms().saturating_sub(self.store.writer_heartbeat_ms.load(Relaxed));
+        Duration::from_millis(idle_ms) > WRITER_HANG_TIMEOUT
+    }
+
+    /// Returns a future that resolves once all queued bytes are written and indexed.
+    pub fn flush(&self) -> impl Future<Output = ()> + use<> {
+        let (done, flushed) = oneshot::channel();
+        // If the writer has exited, `done` is dropped and the future resolves.
+        let _ = self.commands.send(Command::Flush(done));
+        async move { drop(flushed.await) }
+    }
+}
+
+/// Checks that the disk responds, while reads are disabled after failures. Runs until canceled.
+async fn run_read_probes(store: Arc<DiskStore>) {
+    let probe = || async {
+        let directory = store.settings.load().directory.clone();
+        let limit = store.io_timeout();
+        // A missing directory is an error only for the writer.
+        let responded = store.run_blocking(move || drop(fs::metadata(directory)));
+        timeout(limit, responded).await.map_err(|_| StoreError::TimedOut(limit))?
+    };
+    store.read_breaker.run_probes(probe, |down| store.stats.are_reads_disabled.store(down, Relaxed)).await;
+}
+
+/// Checks that the directory is writable, at startup and while writes are disabled after failures. Runs until
+/// canceled.
+async fn run_write_probes(store: Arc<DiskStore>, commands: Sender<Command>) {
+    let probe = || async {
+        let (done, result) = oneshot::channel();
+        commands.send(Command::Probe(done)).map_err(|_| StoreError::Closed)?;
+        result.await.unwrap_or(Err(StoreError::Closed))
+    };
+    store.write_breaker.run_probes(probe, |down| store.stats.are_writes_disabled.store(down, Relaxed)).await;
+}

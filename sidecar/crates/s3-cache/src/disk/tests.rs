@@ -1,0 +1,85 @@
+use std::path::Path;
+
+use bytes::Bytes;
+use crds::config;
+use serde_json::json;
+
+use super::{
+    index_file::{self, IndexEntry},
+    segment::ExtentSpan,
+    *,
+};
+
+const KEY: CacheKey = CacheKey([1; 32]);
+
+fn version() -> ObjectVersion {
+    let response_headers = Bytes::from_static(b"head");
+    ObjectVersion { id: [2; 16], size: 4, modified: 5, response_headers, has_complete_headers: true }
+}
+
+fn resolve(local: &serde_json::Value, env: &[(&str, &str)]) -> Option<DiskSettings> {
+    let cache: config::Cache = serde_json::from_value(json!({"name": "../a/b", "local": local})).unwrap();
+    let get_env = |name: &str| env.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
+    DiskSettings::resolve_with_env(&cache, "s3", get_env).ok().flatten()
+}
+
+#[test]
+fn directory_follows_environment() {
+    let directory = |env: &[(&str, &str)]| resolve(&json!({}), env).map(|settings| settings.directory);
+    assert_eq!(directory(&[]), None);
+    assert_eq!(directory(&[("HOME", "/h")]).unwrap(), Path::new("/h/.cache/sidecar/_._a_b/s3"));
+    assert_eq!(
+        directory(&[("HOME", "/h"), ("CACHE_DIRECTORY", "/c:/d")]).unwrap(),
+        Path::new("/c/_._a_b/s3")
+    );
+}
+
+#[test]
+fn injected_share_caps_capacity() {
+    let local = json!({"directory": "/var/cache/sidecar", "capacity": 2000});
+    let capacity =
+        |shares| resolve(&local, &[("SIDECAR_CACHE_SHARES", shares)]).map(|settings| settings.capacity);
+    assert_eq!(
+        [capacity("a=1,s3=1000"), capacity("s3=3000"), capacity("a=1")],
+        [Some(1000), Some(2000), None]
+    );
+}
+
+#[test]
+fn index_file_rejects_any_damage() {
+    let span = ExtentSpan { start: 0, position: 7, length: 4, crc: 9 };
+    let entries = || vec![IndexEntry { key: KEY, version: version(), spans: vec![span] }];
+    let encoded = index_file::encode(entries());
+    assert_eq!(index_file::decode(&encoded), Some(entries()));
+    for offset in 0..encoded.len() {
+        let mut changed = encoded.clone();
+        changed[offset] ^= 1;
+        assert_eq!(
+            (index_file::decode(&changed), index_file::decode(&encoded[..offset])),
+            (None, None),
+            "{offset}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn hung_reads_time_out_until_disk_recovers() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = resolve(&json!({"directory": directory.path()}), &[]).unwrap();
+    let cache = DiskCache::open(settings, &CacheStoreMetrics::default()).unwrap();
+    cache.start_fill(KEY, &version(), true, 0..4).unwrap().push(b"body");
+    cache.flush().await;
+    let object = cache.lookup(&KEY).unwrap();
+    object.extent_at(0).unwrap().segment.void_verifications();
+    // Reads that hang in the kernel keep their permits.
+    let permits = &cache.store.read_permits;
+    let hung_reads = permits.acquire_many(4).await.unwrap();
+    let mut buffer = [0; 4];
+    while let Some(mut read) = cache.read(Arc::clone(&object), 0..4, true) {
+        assert!(matches!(read.read_all(&mut buffer).await, Err(StoreError::TimedOut(_))));
+    }
+    drop(hung_reads);
+    testkit::wait_until("reads are enabled again", || cache.are_reads_enabled()).await;
+    cache.read(object, 0..4, true).unwrap().read_all(&mut buffer).await.unwrap();
+    assert_eq!(&buffer, b"body");
+}

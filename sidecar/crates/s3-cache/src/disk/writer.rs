@@ -1,0 +1,528 @@
+//! The thread that owns a disk tier's files: it recovers them, appends to them, indexes and evicts them.
+
+use std::{
+    collections::HashSet,
+    io, mem,
+    ops::Range,
+    sync::{
+        Arc, Weak,
+        atomic::Ordering::Relaxed,
+        mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use tokio::sync::oneshot;
+
+use super::{
+    index_file::{self, IndexEntry},
+    object::DiskObject,
+    segment::{Extent, ExtentSpan, Segment, Verification},
+    slot::{LockedSlot, SlotFiles},
+    store::{DiskStore, FillRegistration},
+};
+use crate::{
+    StoreError,
+    metrics::{AbandonReason, EvictionReason},
+};
+
+/// A segment is sealed once it holds this fraction of the capacity.
+const SEGMENTS_PER_CAPACITY: u64 = 64;
+/// Limits the open files. Each restart leaves a partly filled segment behind.
+const MAX_SEGMENTS: usize = 256;
+/// Maximum number of processes that can share a directory.
+const MAX_SLOTS: u32 = 1024;
+
+/// Memory budget for the index. It grows with `fillMemory`.
+const MIN_METADATA_BUDGET_BYTES: u64 = 32 << 20;
+const MAX_SEGMENT_METADATA_BYTES: u64 = MIN_METADATA_BUDGET_BYTES / SEGMENTS_PER_CAPACITY;
+/// The memory of an object without its response headers, and of an extent. Both exceed the size in the index
+/// file, so they also count against the capacity.
+const OBJECT_METADATA_BYTES: u64 = 384;
+const EXTENT_METADATA_BYTES: u64 = 96;
+/// Memory that a queued chunk needs besides its bytes.
+const CHUNK_OVERHEAD_BYTES: u64 = 1024;
+
+/// Percentage of the file system to leave free. On a node's disk, the kubelet starts to evict pods at 15%.
+const NODE_DISK_RESERVE_PERCENT: u64 = 17;
+const DISK_RESERVE_PERCENT: u64 = 5;
+
+/// Dirty pages count against the memory limit and cannot be reclaimed, so they are flushed in batches of this
+/// size. The writer waits if more than `MAX_QUEUED_SYNCS` batches are queued.
+const SYNC_BATCH_BYTES: u64 = 8 << 20;
+const MAX_QUEUED_SYNCS: usize = 4;
+
+/// How often the index of the active segment is saved and the limits are checked.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) enum Command {
+    Write(Chunk),
+    /// Checks that the directory is writable.
+    Probe(oneshot::Sender<Result<(), StoreError>>),
+    Flush(oneshot::Sender<()>),
+}
+
+/// Consecutive bytes of a response. They count against `fillMemory` until the chunk is dropped.
+pub(super) struct Chunk {
+    registration: Arc<FillRegistration>,
+    /// Offset within the object.
+    start: u64,
+    pub(super) bytes: Vec<u8>,
+    pub(super) max_len: usize,
+}
+
+pub(super) struct Writer {
+    store: Arc<DiskStore>,
+    slot: Option<LockedSlot>,
+    sealed: Vec<OwnedSegment>,
+    /// The segment that is being appended to.
+    active: Option<OwnedSegment>,
+    /// The addresses of the active segment's objects.
+    active_objects: HashSet<usize>,
+    is_index_outdated: bool,
+    next_number: u64,
+    unsynced_segments: Vec<Weak<Segment>>,
+    unsynced_bytes: u64,
+    sync_requests: SyncSender<Vec<Weak<Segment>>>,
+}
+
+/// A segment with the objects that have extents in it.
+struct OwnedSegment {
+    segment: Arc<Segment>,
+    objects: Vec<Arc<DiskObject>>,
+    data_bytes: u64,
+    metadata_bytes: u64,
+}
+
+impl Chunk {
+    /// Returns `None` if the memory for fills is exhausted.
+    pub(super) fn try_new(registration: &Arc<FillRegistration>, start: u64, max_len: usize) -> Option<Self> {
+        let store = &registration.store;
+        let budget = store.settings.load().fill_memory;
+        let reserve = |used| (used < budget).then_some(used + max_len as u64 + CHUNK_OVERHEAD_BYTES);
+        store.fill_memory_in_use.fetch_update(Relaxed, Relaxed, reserve).ok()?;
+        Some(Self {
+            registration: Arc::clone(registration),
+            start,
+            bytes: Vec::with_capacity(max_len),
+            max_len,
+        })
+    }
+
+    pub(super) fn range(&self) -> Range<u64> {
+        self.start..self.start + self.bytes.len() as u64
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        self.registration
+            .store
+            .fill_memory_in_use
+            .fetch_sub(self.max_len as u64 + CHUNK_OVERHEAD_BYTES, Relaxed);
+    }
+}
+
+impl Writer {
+    /// Starts the writer and the thread that flushes its files. Both exit when all senders are dropped.
+    pub(super) fn spawn(store: &Arc<DiskStore>) -> io::Result<Sender<Command>> {
+        let (commands, queue) = mpsc::channel();
+        let (sync_requests, sync_queue) = mpsc::sync_channel(MAX_QUEUED_SYNCS);
+        let writer = Self {
+            store: Arc::clone(store),
+            slot: None,
+            sealed: Vec::new(),
+            active: None,
+            active_objects: HashSet::new(),
+            is_index_outdated: false,
+            next_number: 0,
+            unsynced_segments: Vec::new(),
+            unsynced_bytes: 0,
+            sync_requests,
+        };
+        let store = Arc::clone(store);
+        thread::Builder::new().name("cache-sync".to_owned()).spawn(move || run_syncs(&store, &sync_queue))?;
+        thread::Builder::new().name("cache-write".to_owned()).spawn(move || writer.run(&queue))?;
+        Ok(commands)
+    }
+
+    fn run(mut self, queue: &Receiver<Command>) {
+        // The first probe repeats this step and reports its error.
+        let _ = self.open_slot();
+        self.store.is_loaded.send_replace(true);
+        let mut maintenance_at = Instant::now();
+        loop {
+            if maintenance_at <= Instant::now() {
+                self.run_maintenance();
+                maintenance_at = Instant::now() + MAINTENANCE_INTERVAL;
+            }
+            self.record_heartbeat();
+            // Replies fail only if nobody waits for them any more.
+            match queue.recv_timeout(maintenance_at.saturating_duration_since(Instant::now())) {
+                Ok(Command::Write(chunk)) => self.store_chunk(&chunk),
+                Ok(Command::Probe(reply)) => drop(reply.send(self.probe().map_err(|error| (&error).into()))),
+                Ok(Command::Flush(reply)) => {
+                    self.save_index();
+                    let _ = reply.send(());
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return self.save_index(),
+            }
+        }
+    }
+
+    fn record_heartbeat(&self) {
+        self.store.writer_heartbeat_ms.store(self.store.now_ms(), Relaxed);
+    }
+
+    fn slot(&self) -> io::Result<&LockedSlot> {
+        self.slot.as_ref().ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    /// Locks a slot and recovers its segments, unless that is already done.
+    fn open_slot(&mut self) -> io::Result<()> {
+        if self.slot.is_some() {
+            return Ok(());
+        }
+        let settings = self.store.settings.load_full();
+        // The injected volume has room for only one slot.
+        let slot = LockedSlot::acquire(
+            &settings.directory,
+            if settings.is_injected_volume { 1 } else { MAX_SLOTS },
+        )?;
+        let numbers = slot.files.segment_numbers()?;
+        self.next_number = numbers.last().map_or(0, |last| last + 1);
+        // The newest segments go first, so that their versions and extents take precedence.
+        for number in numbers.into_iter().rev() {
+            match self.recover_segment(&slot.files, number) {
+                Ok(Some(segment)) => self.sealed.push(segment),
+                result => {
+                    if let Err(error) = result {
+                        tracing::debug!(
+                            number,
+                            "discarding a cache segment that cannot be recovered: {error}"
+                        );
+                    }
+                    self.delete_files(&slot.files, number);
+                }
+            }
+            self.record_heartbeat();
+        }
+        self.slot = Some(slot);
+        Ok(())
+    }
+
+    /// Loads a segment's index. Returns `None` if the segment is of no use or exceeds the limits.
+    fn recover_segment(&self, files: &SlotFiles, number: u64) -> io::Result<Option<OwnedSegment>> {
+        if self.exceeds_limits(0) {
+            return Ok(None);
+        }
+        let entries = files.read_index(number)?;
+        let segment = Segment::new(number, files.open_data_file(number)?, 0)?;
+        let data_bytes = segment.file.metadata()?.len();
+        let mut owned = OwnedSegment { segment, objects: Vec::new(), data_bytes, metadata_bytes: 0 };
+        for IndexEntry { key, version, mut spans } in entries {
+            owned.metadata_bytes +=
+                object_metadata_bytes(&version) + spans.len() as u64 * EXTENT_METADATA_BYTES;
+            spans.retain(|span| span.position + u64::from(span.length) <= data_bytes);
+            if spans.is_empty() {
+                continue;
+            }
+            let id = version.id;
+            let mut objects = self.store.objects.write();
+            let object = objects.entry(key).or_insert_with(|| {
+                // Evictions are not recorded on disk, so the object may have been invalidated.
+                let object = DiskObject::new(key, version, true);
+                object.require_revalidation();
+                Arc::new(object)
+            });
+            if object.id() != id {
+                continue;
+            }
+            for span in spans {
+                if object.first_gap(span.start..span.end()) == Some(span.start..span.end()) {
+                    object.insert(Extent { span, segment: Arc::clone(&owned.segment), verification: None });
+                }
+            }
+            owned.objects.push(Arc::clone(object));
+        }
+        Ok((!owned.objects.is_empty()).then_some(owned))
+    }
+
+    fn probe(&mut self) -> io::Result<()> {
+        self.forget_deleted_files();
+        self.open_slot()?;
+        self.make_room(0)?;
+        self.slot()?.check_writable()
+    }
+
+    /// Writes the bytes of a chunk that are not stored yet, and wakes the reads that wait for them.
+    fn store_chunk(&mut self, chunk: &Chunk) {
+        let FillRegistration { object, progress, .. } = &*chunk.registration;
+        let end = chunk.range().end;
+        let mut offset = chunk.start;
+        while let Some(gap) = object.first_gap(offset..end) {
+            let bytes = &chunk.bytes[(gap.start - chunk.start) as usize..(gap.end - chunk.start) as usize];
+            if let Err(reason) = self.append_with_retry(object, gap.start, bytes) {
+                if progress.is_shareable.swap(false, Relaxed) {
+                    self.store.record_abandoned_fill(reason);
+                }
+                break;
+            }
+            offset = gap.end;
+        }
+        progress.written.store(end, Relaxed);
+        object.fill_progressed.notify_waiters();
+    }
+
+    fn append_with_retry(
+        &mut self,
+        object: &Arc<DiskObject>,
+        start: u64,
+        bytes: &[u8],
+    ) -> Result<(), AbandonReason> {
+        if !self.store.write_breaker.is_closed() {
+            return Err(AbandonReason::StoreDown);
+        }
+        let mut result = self.append(object, start, bytes);
+        if let Err(error) = &result {
+            // The free space says nothing about quotas, so a write can fail despite `make_room`.
+            let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+            self.seal();
+            self.forget_deleted_files();
+            if is_full {
+                self.evict_least_recently_used();
+            }
+            result = self.append(object, start, bytes);
+        }
+        match result {
+            Ok(true) => {
+                self.store.write_breaker.record_success();
+                Ok(())
+            }
+            Ok(false) => Err(AbandonReason::StoreTooSlow),
+            Err(error) => {
+                self.store.record_write_failure(&error);
+                Err(AbandonReason::UploadFailed)
+            }
+        }
+    }
+
+    /// Appends bytes to the active segment. Returns `false` if reads in progress prevent making room.
+    fn append(&mut self, object: &Arc<DiskObject>, start: u64, bytes: &[u8]) -> io::Result<bool> {
+        self.open_slot()?;
+        let length = bytes.len() as u64;
+        let object_bytes = object_metadata_bytes(&object.version());
+        if !self.make_room(length + object_bytes + EXTENT_METADATA_BYTES)? {
+            return Ok(false);
+        }
+        let now_ms = self.store.now_ms();
+        let active = match &mut self.active {
+            Some(active) => active,
+            None => {
+                let number = self.next_number;
+                self.next_number += 1;
+                let segment = Segment::new(number, self.slot()?.create_data_file(number)?, now_ms)?;
+                self.active.insert(OwnedSegment {
+                    segment,
+                    objects: Vec::new(),
+                    data_bytes: 0,
+                    metadata_bytes: 0,
+                })
+            }
+        };
+        let position = active.data_bytes;
+        // A failed write may have used the space too.
+        active.data_bytes += length;
+        let epoch = active.segment.append(position, bytes)?;
+        active.segment.last_used_ms.store(now_ms, Relaxed);
+        if self.active_objects.insert(Arc::as_ptr(object).addr()) {
+            active.objects.push(Arc::clone(object));
+            active.metadata_bytes += object_bytes;
+        }
+        let span = ExtentSpan { start, position, length: length as u32, crc: crc32fast::hash(bytes) };
+        let verification = Some(Verification { epoch, at_ms: now_ms });
+        if object.insert(Extent { span, segment: Arc::clone(&active.segment), verification }) {
+            active.metadata_bytes += EXTENT_METADATA_BYTES;
+        }
+        self.is_index_outdated = true;
+        self.store.stats.record_written_bytes(length);
+        let is_full = active.disk_bytes() >= self.store.settings.load().capacity / SEGMENTS_PER_CAPACITY
+            || active.metadata_bytes >= MAX_SEGMENT_METADATA_BYTES;
+        let segment = Arc::downgrade(&active.segment);
+        self.schedule_sync(segment, length);
+        if is_full {
+            self.seal();
+        }
+        Ok(true)
+    }
+
+    fn schedule_sync(&mut self, segment: Weak<Segment>, length: u64) {
+        if !self.unsynced_segments.last().is_some_and(|last| last.ptr_eq(&segment)) {
+            self.unsynced_segments.retain(|segment| segment.strong_count() > 0);
+            self.unsynced_segments.push(segment);
+        }
+        self.unsynced_bytes += length;
+        if self.unsynced_bytes >= SYNC_BATCH_BYTES {
+            self.unsynced_bytes = 0;
+            // Sending fails only if the other thread has panicked.
+            let _ = self.sync_requests.send(mem::take(&mut self.unsynced_segments));
+        }
+    }
+
+    /// Stops appending to the active segment, which makes it eligible for eviction.
+    fn seal(&mut self) {
+        self.save_index();
+        self.is_index_outdated = false;
+        self.active_objects.clear();
+        match self.active.take() {
+            Some(active) if active.objects.is_empty() => self.discard(&active),
+            active => self.sealed.extend(active),
+        }
+    }
+
+    fn save_index(&mut self) {
+        let (Some(active), Some(slot), true) = (&self.active, &self.slot, self.is_index_outdated) else {
+            return;
+        };
+        let objects =
+            active.objects.iter().filter(|object| object.is_persistent && self.store.is_current(object));
+        let entries = objects.map(|object| IndexEntry {
+            key: object.key,
+            version: object.version(),
+            spans: object.spans_in(&active.segment),
+        });
+        match slot.write_index(active.segment.number, &index_file::encode(entries)) {
+            Ok(()) => self.is_index_outdated = false,
+            Err(error) => self.store.record_write_failure(&error),
+        }
+    }
+
+    /// Evicts segments until `needed` more bytes fit. Returns `false` if reads in progress prevent that, and
+    /// fails if the file system stays too full.
+    fn make_room(&mut self, needed: u64) -> io::Result<bool> {
+        while self.is_file_system_full(needed)? {
+            if !self.evict_abandoned_segment() && !self.evict_least_recently_used() {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+        }
+        while self.exceeds_limits(needed) {
+            if !self.evict_least_recently_used() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn is_file_system_full(&self, needed: u64) -> io::Result<bool> {
+        let (used, available) = self.slot()?.file_system_usage()?;
+        let is_node_disk = self.store.settings.load().is_injected_volume;
+        let percent = if is_node_disk { NODE_DISK_RESERVE_PERCENT } else { DISK_RESERVE_PERCENT };
+        let size = used.saturating_add(available);
+        // Some file systems, such as ramfs, report no size.
+        Ok(size > 0 && available < size / 100 * percent + needed)
+    }
+
+    fn exceeds_limits(&self, needed: u64) -> bool {
+        let settings = self.store.settings.load();
+        let metadata_bytes: u64 = self.segments().map(|segment| segment.metadata_bytes).sum();
+        self.disk_bytes() + needed > settings.capacity
+            || metadata_bytes > settings.fill_memory.max(MIN_METADATA_BUDGET_BYTES)
+            || self.sealed.len() >= MAX_SEGMENTS
+    }
+
+    fn segments(&self) -> impl Iterator<Item = &OwnedSegment> {
+        self.sealed.iter().chain(&self.active)
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        self.segments().map(OwnedSegment::disk_bytes).sum()
+    }
+
+    /// Evicts one segment. Returns `false` if reads in progress need all of them.
+    fn evict_least_recently_used(&mut self) -> bool {
+        if self.sealed.is_empty() {
+            self.seal();
+        }
+        // The keys are cached because reads change them during the sort.
+        self.sealed
+            .sort_by_cached_key(|owned| (owned.segment.last_used_ms.load(Relaxed), owned.segment.number));
+        let Some(index) = self.sealed.iter().position(|owned| owned.segment.try_begin_eviction()) else {
+            return false;
+        };
+        let evicted = self.sealed.remove(index);
+        self.discard(&evicted);
+        true
+    }
+
+    /// Deletes the oldest segment of a slot that no process uses. Returns `false` if there is none.
+    fn evict_abandoned_segment(&self) -> bool {
+        let slots = SlotFiles::find_all(&self.store.settings.load().directory, 1).unwrap_or_default();
+        slots.into_iter().filter_map(|slot| slot.try_lock().ok()?).any(|slot| {
+            let oldest = slot.files.segment_numbers().ok().and_then(|numbers| numbers.first().copied());
+            oldest.is_some_and(|number| slot.files.remove_segment(number).is_ok())
+        })
+    }
+
+    /// Removes a segment from its objects and from the disk.
+    fn discard(&self, owned: &OwnedSegment) {
+        for object in &owned.objects {
+            object.remove_extents_in(&owned.segment);
+            if self.store.remove_if_empty(object) {
+                self.store.stats.record_eviction(EvictionReason::Unused);
+            }
+        }
+        if let Some(slot) = &self.slot {
+            self.delete_files(&slot.files, owned.segment.number);
+        }
+    }
+
+    fn delete_files(&self, files: &SlotFiles, number: u64) {
+        if let Err(error) = files.remove_segment(number) {
+            self.store.record_write_failure(&error);
+        }
+    }
+
+    /// Closes the files that another process, such as `sidecar cache purge`, has deleted.
+    fn forget_deleted_files(&mut self) {
+        let is_slot_deleted = self.slot.take_if(|slot| slot.is_deleted()).is_some();
+        let is_deleted = |owned: &OwnedSegment| is_slot_deleted || owned.segment.refresh_epoch().is_err();
+        if self.active.as_ref().is_some_and(is_deleted) {
+            self.is_index_outdated = false;
+            self.seal();
+        }
+        let deleted: Vec<_> = self.sealed.extract_if(.., |owned| is_deleted(owned)).collect();
+        deleted.iter().for_each(|owned| self.discard(owned));
+    }
+
+    fn run_maintenance(&mut self) {
+        self.forget_deleted_files();
+        // Give space back if other programs have filled the disk or the capacity was lowered. A lack of space
+        // is reported by the next write.
+        let _ = self.make_room(0);
+        self.save_index();
+        let objects = self.store.objects.read().len() as u64;
+        self.store.stats.record_cleanup(self.disk_bytes(), objects, sidecar_net::clock::now().unsigned_abs());
+    }
+}
+
+impl OwnedSegment {
+    fn disk_bytes(&self) -> u64 {
+        self.data_bytes + self.metadata_bytes
+    }
+}
+
+fn object_metadata_bytes(version: &crate::ObjectVersion) -> u64 {
+    OBJECT_METADATA_BYTES + version.response_headers.len() as u64
+}
+
+/// Flushes the dirty pages of each queued segment that still exists.
+fn run_syncs(store: &DiskStore, queue: &Receiver<Vec<Weak<Segment>>>) {
+    for segment in queue.iter().flatten().filter_map(|segment| segment.upgrade()) {
+        if let Err(error) = segment.file.sync_data() {
+            segment.void_verifications();
+            store.record_write_failure(&error);
+        }
+    }
+}
