@@ -76,7 +76,7 @@ test-api: ## Test the CRDs, chart, webhook and controller against a real API ser
 .PHONY: test-privileged
 test-privileged: ## Run the socket and process tests that create namespaces
 	hack/install-packages iproute2:ip mount procps:/bin/kill util-linux:unshare
-	$(CARGO) test --workspace --test kv --test l4 --test process privileged::
+	$(CARGO) test --workspace --test http --test kv --test l4 --test process privileged::
 
 .PHONY: test-long
 test-long: test-images ## Run the cluster scenarios that take minutes each (part of `release`, not of `test-all`)
@@ -114,6 +114,10 @@ test-databases: build ## Run PostgreSQL, Redis and DNS clients through the sidec
 .PHONY: test-transparency
 test-transparency: build ## Run gRPC and HTTP clients and servers directly and through the sidecar, and compare what they observe
 	e2e/transparency/run --seed 1 --scenarios 20 --max-failures 5 --sidecar $(DEBUG)/sidecar
+
+.PHONY: test-http-caching
+test-http-caching: build ## Run the RFC 9111 suite of cache-tests.fyi under a public prefix (not in `test-all`; needs Node.js and npm)
+	e2e/http-caching/run $(DEBUG)/sidecar
 
 .PHONY: test-brokers
 test-brokers: build ## Run Kafka, MongoDB and RabbitMQ clients through the sidecar against real servers (not in `test-all`; downloads 700 MB once)
@@ -240,7 +244,7 @@ bench-kv: ## Benchmark the key-value store: compared with Redis, in replicated g
 	e2e/bench/run kv
 
 .PHONY: bench-cache
-bench-cache: ## Benchmark the S3 cache with a nearby object store and a high-latency backend
+bench-cache: ## Benchmark the S3 cache on disk and in a bucket, next to nginx and direct access
 	e2e/bench/run cache
 
 .PHONY: link-order

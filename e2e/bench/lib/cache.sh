@@ -242,7 +242,7 @@ measure_cache_slow() {
   done
   # The sidecar finishes its pending writes before it exits.
   stop ours-cache
-  stored=$(cache_status | sed -n 's/.* of \([0-9]*\) MiB in .*/\1/p')
+  stored=$(cache_status | sed -n 's/.*(\([0-9]*\) MiB) in .*/\1/p')
   sample "cache slow missing" ours 1 "$(awk -v stored="$stored" 'BEGIN {print (stored > 1024 ? 0 : 100 - stored / 10.24)}')"
 }
 
@@ -252,9 +252,7 @@ cache_status() { "$WORK/sidecar" cache status --config "$WORK/sidecar-cache.yaml
 measure_cache_nginx() {
   local round program
   start_proxies ours-near
-  render_config nginx-cache.conf
-  start_nginx nginxcache nginx-cache.conf
-  await_response nginxcache "${PORTS[nginxcache]}" /small
+  start_nginx_cache
   warm_cache ours-near /lasting/a
   time_downloads "$(url nginxcache /lasting/a)"
   for ((round = 1; round <= ROUNDS; round++)); do

@@ -9,13 +9,13 @@ rotate() {
   echo "${@:first+1}" "${@:1:first}"
 }
 
-# run_wrk PROGRAM CONNECTIONS SECONDS: sets CPU_US, REQUESTS, RATE (per second), and P50 and P99
+# run_wrk PROGRAM CONNECTIONS SECONDS [PATH]: sets CPU_US, REQUESTS, RATE (per second), and P50 and P99
 # (microseconds).
 run_wrk() {
   local threads=2 output=$WORK/wrk.out
   (($2 > 1)) || threads=1
   cpu_begin "$(process_of "$1")"
-  timeout $(($3 + 10)) "${AS_NOBODY[@]}" wrk -t "$threads" -c "$2" -d "${3}s" --latency "http://127.0.0.1:${PORTS[$1]}/small" >"$output" 2>&1 ||
+  timeout $(($3 + 10)) "${AS_NOBODY[@]}" wrk -t "$threads" -c "$2" -d "${3}s" --latency "http://127.0.0.1:${PORTS[$1]}${4:-/small}" >"$output" 2>&1 ||
     { cat "$output" >&2; die "wrk failed against $1"; }
   cpu_end
   if grep -E 'Socket errors|Non-2xx' "$output" >&2; then
@@ -52,11 +52,11 @@ run_fixed_rate() {
   RATE=$(divide "$REQUESTS" "$3")
 }
 
-# run_curl METHOD PROGRAM COUNT: transfers COUNT bodies of 64 MiB sequentially on one connection. Sets CPU_US
-# and ELAPSED_US.
+# run_curl METHOD PROGRAM COUNT [TARGET]: transfers COUNT bodies of 64 MiB sequentially on one connection.
+# Sets CPU_US and ELAPSED_US. A counter is appended to TARGET.
 run_curl() {
   local begin end sizes upload=() size_variable=size_download url
-  url="$(base_url "$2")/large?[1-$3]"
+  url="$(base_url "$2")${4:-/large?}[1-$3]"
   if [[ $1 == PUT ]]; then
     upload=(-H "Expect:" -T "$WORK/files/large")
     size_variable=size_upload

@@ -1,10 +1,7 @@
-# As in a pod, with the backends of endpoints.yaml. It gets no requests, and checks no backend.
+# The sidecar of a pod that reads through a cache Deployment.
 drainTimeout: 1s
 http:
 - name: bench
-  address: 127.0.0.1
-  port: @OURS@
-  sites:
-  - name: only
-    backends: [{service: {namespace: default, name: web, portName: web}}]
-  health: {enabled: false}
+  port: @OURS_POD@
+  balance: PathHash
+  sites: [{name: only, backends: [{addresses: ["127.0.0.1:@OURS_DISK_DISTANT@"]}]}]

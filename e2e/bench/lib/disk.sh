@@ -1,0 +1,127 @@
+# shellcheck shell=bash
+# Benchmarks of the cache on disk, next to nginx's proxy_cache and direct access. They use the helpers and the
+# distant backend of cache.sh.
+
+# Number of 64 MiB downloads per sample.
+DISK_LARGE_DOWNLOADS=16
+
+prepare_disk() {
+  local name
+  for name in ours-disk ours-disk-distant nginxcache distant; do
+    free_port
+    PORTS[$name]=$PORT
+  done
+  prepare_http
+  head -c 1024 /dev/urandom >"$WORK/files/1k"
+  head -c $((220 << 10)) /dev/urandom >"$WORK/files/220k"
+  head -c $((8 << 20)) /dev/urandom >"$WORK/files/eight"
+  # Objects modified in the last two seconds are not cached.
+  touch -d yesterday "$WORK/files/"{1k,220k,eight,large}
+  chmod 644 "$WORK/files/"{1k,220k,eight}
+  rm -rf "$WORK/disk" "$WORK/nginxcache"
+  mkdir -m 777 "$WORK/disk"
+  start_script distance "$BENCH/lib/distance.py" "${PORTS[distant]}" "${PORTS[direct]}" "$CACHE_DELAY_MS" "$CACHE_MB_PER_SECOND"
+}
+
+start_nginx_cache() {
+  render_config nginx-cache.conf
+  start_nginx nginxcache nginx-cache.conf
+  await_response nginxcache "${PORTS[nginxcache]}" /small
+}
+
+disk_report_name() {
+  case $1 in
+    ours*) echo ours ;;
+    distant) echo direct ;;
+    *) echo "$1" ;;
+  esac
+}
+
+# Measures fresh hits in the page cache.
+measure_cache_disk_hits() {
+  local round program file name before
+  start_cache_proxies ours-disk
+  start_nginx_cache
+  for file in 1k 220k large; do
+    for program in ours-disk nginxcache ours-disk nginxcache; do
+      [[ $(body_checksum "$program" "/fresh/$file") == "$(cksum <"$WORK/files/$file")" ]] || die "$program returns wrong bytes for $file"
+    done
+    warm_cache ours-disk "/fresh/$file"
+  done
+  before=$(received_bytes ours-disk)
+  for ((round = 1; round <= ROUNDS; round++)); do
+    say "hits on disk, round $round of $ROUNDS"
+    for program in $(rotate "$round" ours-disk nginxcache direct); do
+      name=$(disk_report_name "$program")
+      for file in 1k 220k; do
+        run_wrk "$program" 32 "$LOAD_SECONDS" "/fresh/$file"
+        sample "cache disk $file cpu" "$name" "$round" "$(divide "$CPU_US" "$REQUESTS")"
+        sample "cache disk $file rate" "$name" "$round" "$RATE"
+      done
+      # The counter goes into the fragment, so that every request is for the same object.
+      run_curl GET "$program" "$DISK_LARGE_DOWNLOADS" "/fresh/large#"
+      sample "cache disk large cpu" "$name" "$round" "$(divide "$CPU_US" $((DISK_LARGE_DOWNLOADS * 1000)))"
+      sample "cache disk large rate" "$name" "$round" "$(divide $((DISK_LARGE_DOWNLOADS * 64 * 1000000)) "$ELAPSED_US")"
+    done
+  done
+  [[ $(received_bytes ours-disk) == "$before" ]] || die "some requests were not cache hits"
+}
+
+# Measures misses, checks that one read stores each object, and compares revalidated hits with a direct 304.
+measure_cache_disk_miss() {
+  local round program before etag
+  start_cache_proxies ours-disk-distant
+  start_nginx_cache
+  etag=$(curl -sSI "$(url direct /eight/a)" | sed -n 's/\r$//; s/^ETag: //p')
+  for ((round = 1; round <= ROUNDS; round++)); do
+    say "8 MiB misses with a cache on disk, round $round of $ROUNDS"
+    for program in $(rotate "$round" ours-disk-distant nginxcache distant); do
+      time_downloads "$(url "$program" "/eight/$round-@")"
+      sample "cache disk miss time" "$(disk_report_name "$program")" "$round" "$TOTAL_MS"
+    done
+    before=$(received_bytes ours-disk-distant)
+    time_downloads "$(url ours-disk-distant "/eight/$round-@")"
+    sample "cache disk refetched" ours "$round" $((($(received_bytes ours-disk-distant) - before) >> 10))
+    sample "cache disk first" ours "$round" "$TTFB_MS"
+    time_downloads "$(url distant /eight/a)" -H "If-None-Match: $etag"
+    sample "cache disk first" direct "$round" "$TTFB_MS"
+  done
+}
+
+measure_cache_disk_duckdb() {
+  local python dir=$WORK/files/duck first second
+  python=$("$REPO/hack/tool" python-clients) || die "the Python clients cannot be installed (see above)"
+  say "DuckDB, twice"
+  mkdir -p "$dir"
+  "$python" "$BENCH/lib/duck.py" make "$dir"
+  touch -d yesterday "$dir"/*
+  start_cache_proxies ours-disk-distant
+  "$python" "$BENCH/lib/duck.py" read "127.0.0.1:${PORTS[ours-disk-distant]}" duck
+  first=$(received_bytes ours-disk-distant)
+  "$python" "$BENCH/lib/duck.py" read "127.0.0.1:${PORTS[ours-disk-distant]}" duck
+  second=$(($(received_bytes ours-disk-distant) - first))
+  sample "cache disk duckdb" ours 1 "$(divide $((100 * second)) "$first")"
+}
+
+measure_cache_disk_pods() {
+  local round number before downloads
+  start_cache_proxies ours-disk-distant
+  downloads=()
+  for number in 1 2 3 4; do
+    free_port
+    PORTS["ours-pod"]=$PORT
+    downloads+=(-o /dev/null "$(url ours-pod /eight/ROUND)")
+    prepare_sidecar ours-pod
+    # Each pod needs its own copy, because a sidecar reloads its file.
+    mv "$WORK/sidecar-pod.yaml" "$WORK/sidecar-pod$number.yaml"
+    start "ours-pod$number" "${SIDECAR_COMMAND[@]/sidecar-pod/sidecar-pod$number}"
+    await_response "ours-pod$number" "${ADMIN_PORTS[ours-pod]}" /ready
+  done
+  for ((round = 1; round <= ROUNDS; round++)); do
+    say "four pods and one cold object, round $round of $ROUNDS"
+    before=$(received_bytes ours-disk-distant)
+    # Real pods all use the same address for their sidecar, and so send the same host.
+    curl --no-progress-meter --fail --max-time 60 -Z --parallel-immediate -H "Host: localhost:9000" "${downloads[@]/ROUND/$round}" || die "curl failed"
+    sample "cache disk pods" ours "$round" "$(divide $(($(received_bytes ours-disk-distant) - before)) $((8 << 20)))"
+  done
+}
