@@ -88,7 +88,7 @@ async fn handle_request(
 }
 
 fn get_object((content, cache_control): &(Bytes, String), headers: &HeaderMap) -> Response<Full<Bytes>> {
-    let etag = format!("\"{}\"", hex::encode(content));
+    let etag = format!("\"{}\"", hex::encode(&content[..content.len().min(64)]));
     let not_modified =
         headers.get(header::IF_NONE_MATCH).is_some_and(|tag| tag.as_bytes() == etag.as_bytes());
     let body = if not_modified { Bytes::new() } else { content.clone() };
