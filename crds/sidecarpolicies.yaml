@@ -1293,7 +1293,7 @@ spec:
                       type: string
                     cache:
                       description: |-
-                        Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. By default, each
+                        Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. Normally, each
                         request still goes to a backend for authorization and revalidation.
                       nullable: true
                       properties:
@@ -1386,7 +1386,7 @@ spec:
                           - Allow
                           type: string
                         local:
-                          description: The cache on local disk, whose files are not encrypted. It is enabled by default unless `bucket` is set.
+                          description: The cache on local disk, whose files are not encrypted. It is always enabled unless `bucket` is set.
                           nullable: true
                           properties:
                             capacity:
@@ -1405,7 +1405,7 @@ spec:
                             directory:
                               description: |-
                                 Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and the
-                                default is an emptyDir. In a file, the default is `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
+                                default is an emptyDir. In a file, unset selects `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
                               maxLength: 1024
                               minLength: 1
                               nullable: true

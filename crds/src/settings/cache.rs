@@ -16,7 +16,7 @@ pub const MAX_REVALIDATE_AFTER: Duration = Duration::from_secs(3600);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CacheSettings {
-    /// The cache on local disk, whose files are not encrypted. It is enabled by default unless `bucket` is set.
+    /// The cache on local disk, whose files are not encrypted. It is always enabled unless `bucket` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local: Option<LocalCache>,
 
@@ -136,8 +136,8 @@ pub struct LocalCache {
     /// tier.
     pub capacity: ByteSize,
 
-    /// Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and the
-    /// default is an emptyDir. In a file, the default is `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
+    /// Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and an
+    /// emptyDir is used if unset. In a file, unset selects `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub directory: Option<String>,

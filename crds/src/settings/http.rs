@@ -109,7 +109,7 @@ pub struct HttpListener<F: SettingsTypes> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authentication: Option<F::Authentication>,
 
-    /// Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. By default, each
+    /// Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. Normally, each
     /// request still goes to a backend for authorization and revalidation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<F::Cache>,

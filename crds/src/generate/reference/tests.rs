@@ -247,8 +247,10 @@ fn assert_defaults_match<T: DeserializeOwned + PartialEq + Debug>(
         let is_option = property["type"][1] == "null" || property["anyOf"][1]["type"] == "null";
         if !is_option && default.is_empty() {
             // These fields deserialize to a value that their schema rejects, which stands for "unset".
-            let has_no_default =
-                property["minItems"] == 1 || name == "port" || property["enum"] == json!([true]);
+            let has_no_default = property["minItems"] == 1
+                || name == "port"
+                || name == "sealKeyFile"
+                || property["enum"] == json!([true]);
             assert!(has_no_default, "{pointer}/{name}: add \"Defaults to `VALUE`.\" to the doc comment");
         }
         // The defaults of an `Option` and of `scopes` are applied after deserialization.

@@ -92,7 +92,8 @@ fn cache_config(
 ) -> Result<Option<Cache>, BalanceArgsError> {
     let mut settings =
         CacheSettings { revalidate_after: arguments.cache_revalidate_after, ..CacheSettings::default() };
-    let bucket_keys = host_info.secret_paths.cache_key_paths.clone();
+    let bucket_keys =
+        host_info.secret_paths.cache_key_paths.clone().filter(|_| arguments.cache_endpoint.is_some());
     if let Some(directory) = &arguments.cache {
         let total = arguments.cache_capacity.clone().filter(|_| bucket_keys.is_none());
         let capacity = arguments.cache_disk_capacity.clone().or(total);
