@@ -1404,8 +1404,8 @@ spec:
                               x-kubernetes-int-or-string: true
                             directory:
                               description: |-
-                                Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and the
-                                default is an emptyDir. In a file, unset selects `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
+                                Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and an
+                                emptyDir is used if unset. In a file, unset selects `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
