@@ -8,6 +8,7 @@ pub mod config;
 pub mod generate;
 pub mod json_pointer;
 pub mod listener;
+pub mod mesh;
 pub mod metrics;
 pub mod names;
 pub mod policy;

@@ -17,6 +17,7 @@ mod form;
 mod identity;
 mod jwt;
 mod kv;
+mod mesh;
 mod server_check;
 mod tls;
 mod trace;
@@ -40,6 +41,7 @@ pub use form::{HttpListener, ResolvedTypes, Site, TcpListener, TcpRoute, UdpList
 pub use identity::Identity;
 pub use jwt::{Jwks, JwksFile, Jwt};
 pub use kv::{KvCertificate, KvIdentity, KvPeers, KvStore, SnapshotDirectory};
+pub use mesh::{Mesh, MeshPort, MeshProtocol, MeshService};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use server_check::{PasswordFile, PostgresCheck, RedisCheck, ServerCheck};
@@ -95,6 +97,11 @@ pub struct SidecarConfig {
     /// UDP listeners. Each forwards a client's datagrams to one of its backends and returns the replies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub udp: Vec<UdpListener>,
+
+    /// Set by the operator. The Services that are reached over mutual TLS without a listener of their own.
+    /// Used only by a sidecar that was started with `--mesh`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mesh: Option<Mesh>,
 
     /// A key-value store for the application, replicated among the sidecars in its group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -166,12 +173,13 @@ impl SidecarConfig {
         http.chain(tcp).chain(udp).filter_map(WeightedSource::service_mut)
     }
 
-    /// Returns every Service whose endpoints the sidecar needs, either as backends or as key-value store
-    /// peers.
+    /// Returns every Service whose endpoints the sidecar may need: as backends, in the mesh or as key-value
+    /// store peers.
     pub fn services(&self) -> impl Iterator<Item = &ServiceBackend> {
         let peers = self.kv.iter().flat_map(|store| &store.peers).map(|peers| peers.backends.as_slice());
         let sets = self.listeners().flat_map(|listener| listener.backends).chain(peers);
-        sets.flatten().filter_map(|backend| match &backend.source {
+        let mesh = self.mesh.iter().flat_map(Mesh::backend_sources);
+        sets.flatten().chain(mesh).filter_map(|backend| match &backend.source {
             BackendSource::Service(service) => Some(service),
             _ => None,
         })
@@ -213,6 +221,7 @@ impl Default for SidecarConfig {
             http: Vec::new(),
             tcp: Vec::new(),
             udp: Vec::new(),
+            mesh: None,
             kv: None,
             files: None,
             aws_credentials: None,

@@ -29,6 +29,9 @@ const TCP_ROUTE_FALLBACK_MIN_CONFIG_VERSION: u32 = 5;
 /// configuration if one pattern does not compile.
 const FULL_RE2_MIN_CONFIG_VERSION: u32 = 5;
 
+/// The first configuration version that supports the mesh.
+const MESH_MIN_CONFIG_VERSION: u32 = 5;
+
 /// A pattern that never matches, substituted for patterns that older sidecars cannot compile.
 const NEVER_MATCHING_PATTERN: &str = r"\b\B";
 
@@ -52,7 +55,8 @@ pub(super) fn required_version(config: &SidecarConfig) -> u32 {
     let features =
         captured.into_iter().chain(composite).chain(grpc).chain(aws_credentials).chain(split).chain(retry);
     let re2 = config.http.iter().any(needs_full_re2).then_some(FULL_RE2_MIN_CONFIG_VERSION);
-    http.chain(tcp).chain(features).chain(re2).max().unwrap_or(BASE_CONFIG_VERSION)
+    let mesh = config.mesh.as_ref().map(|_| MESH_MIN_CONFIG_VERSION);
+    http.chain(tcp).chain(features).chain(re2).chain(mesh).max().unwrap_or(BASE_CONFIG_VERSION)
 }
 
 /// Implements [`SidecarConfig::for_version`].
@@ -61,6 +65,9 @@ pub(super) fn downgrade(original: &SidecarConfig, version: u32) -> SidecarConfig
         true => original.filter_listeners(|listener| !listener.is_captured),
         false => original.clone(),
     };
+    if version < MESH_MIN_CONFIG_VERSION {
+        config.mesh = None;
+    }
     if version < IDENTITY_MIN_CONFIG_VERSION {
         config.http.retain(|listener| !http_needs_identity(listener));
         config.tcp.retain(|listener| !tcp_needs_identity(listener));

@@ -24,6 +24,10 @@ pub const ADMIN_PORT: u16 = 15470;
 
 /// Port on the pod IP for key-value peer traffic.
 pub const KV_PEERS_PORT: u16 = 15471;
+/// Port on the pod IP that accepts the mesh's mutual TLS tunnels.
+pub const MESH_TUNNEL_PORT: u16 = 15472;
+/// Loopback port to which all outbound TCP connections of a meshed pod are redirected.
+pub const MESH_REDIRECT_PORT: u16 = 15473;
 /// Name of the peer port in the headless Service through which key-value stores find each other.
 pub const KV_PEERS_PORT_NAME: &str = "kv";
 

@@ -14,6 +14,7 @@ mod injection;
 mod jwt;
 mod kv;
 mod login;
+mod mesh;
 mod proxy;
 mod replacement;
 mod rollout;
@@ -52,6 +53,7 @@ pub use login::{
     CLIENT_ID_FIELD, CLIENT_SECRET_FIELD, COOKIE_SECRET_FIELD, ExternalAuthSpec, OidcClientSource, OidcSpec,
     PasswordsSecret, PasswordsSource,
 };
+pub use mesh::MeshSpec;
 pub use proxy::{ForwardProxy, ProxyUrlSecret};
 pub use replacement::{ControllerReference, PodReplacement, ReplacementState};
 pub use rollout::{PromotionMode, Rollout, RolloutPhase, RolloutStatus};
@@ -200,6 +202,12 @@ pub struct SidecarPolicySpec {
     #[serde(default, skip_serializing_if = "CaptureMode::is_hosts_file")]
     pub capture: CaptureMode,
 
+    /// Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between
+    /// pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they
+    /// capture. Affects only new pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mesh: Option<MeshSpec>,
+
     /// HTTP listeners that the sidecar opens for the application.
     #[serde(default)]
     #[schemars(
@@ -315,6 +323,7 @@ impl SidecarPolicySpec {
         let sites = self.http.iter().flat_map(|http| &http.sites).map(|site| site.tls.as_ref());
         let sites = sites.chain(self.tcp.iter().map(|tcp| tcp.backend_tls.as_ref().map(|tls| &tls.settings)));
         self.kv.is_some()
+            || self.mesh.is_some()
             || listeners.flatten().any(|tls| tls.settings.identity.is_some())
             || sites.flatten().any(|tls| tls.identity.is_some())
     }

@@ -19,6 +19,7 @@ mod http2;
 mod jwt;
 mod kv;
 mod limits;
+mod mesh;
 mod oidc;
 mod patterns;
 mod retries;
@@ -75,6 +76,7 @@ pub use kv::{
     default_snapshot_interval,
 };
 pub use limits::{MAX_RATE_LIMIT_PERIOD, MAX_RATE_LIMITS, RateLimit, RateLimitScope};
+pub use mesh::{MeshAccess, MeshAllowRule, MeshMode, MeshOpenRule};
 pub use oidc::{MAX_REDIRECT_HOSTS, MAX_SCOPES, MAX_SESSION_DURATION, MIN_SESSION_DURATION, OidcSettings};
 pub use patterns::{HEADER_PATTERN, HOST_PATTERN, PRINTABLE_PATTERN};
 pub use retries::{

@@ -106,6 +106,7 @@ pub(crate) fn resolve(
         http,
         tcp,
         udp,
+        mesh: None,
         kv,
         files: policy.spec.files.as_ref().map(files::resolve_files),
         aws_credentials,

@@ -1,0 +1,112 @@
+//! The mesh's directory of Services. A sidecar watches a Service's endpoints only once it has been called.
+
+use std::net::IpAddr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{HttpRoute, MeshAccess, Site, WeightedSource, is_default};
+
+/// The Services that a sidecar reaches through the mesh, and who may call its pod.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Mesh {
+    #[serde(flatten)]
+    pub access: MeshAccess,
+
+    /// The Services of the mesh.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<MeshService>,
+}
+
+/// A Service of the mesh.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MeshService {
+    /// Namespace of the Service. Its pods must have an identity in this namespace.
+    #[schemars(length(min = 1, max = 63))]
+    pub namespace: String,
+
+    /// Name of the Service.
+    #[schemars(length(min = 1, max = 63))]
+    pub name: String,
+
+    /// Cluster IPs of the Service.
+    #[serde(default, rename = "clusterIPs", skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<String>")]
+    pub cluster_ips: Vec<IpAddr>,
+
+    /// Whether the Service is headless. Calls to the address of one of its pods go to that pod.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub headless: bool,
+
+    /// TCP ports of the Service.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<MeshPort>,
+}
+
+/// A TCP port of a Service in the mesh.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MeshPort {
+    /// The port that clients connect to.
+    #[schemars(range(min = 1, max = 65535))]
+    pub port: u16,
+
+    /// Protocol of the port. Defaults to `Detect`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub protocol: MeshProtocol,
+
+    /// Sources of the port's backends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backends: Vec<WeightedSource>,
+
+    /// Sites for HTTP requests, as in an HTTP listener. Defaults to one site with `backends`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<Site>,
+
+    /// Routes for HTTP requests, as in an HTTP listener.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<HttpRoute>,
+}
+
+/// How the mesh treats the connections to a port.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub enum MeshProtocol {
+    /// The first bytes of each connection decide.
+    #[default]
+    Detect,
+    /// HTTP/1.1 or HTTP/2, balanced per request.
+    Http,
+    /// Any other protocol, balanced per connection.
+    Opaque,
+}
+
+impl Mesh {
+    /// Returns the backend sources of all ports, including those of their sites.
+    pub fn backend_sources(&self) -> impl Iterator<Item = &WeightedSource> {
+        let ports = self.services.iter().flat_map(|service| &service.ports);
+        ports.flat_map(|port| port.backends.iter().chain(port.sites.iter().flat_map(|site| &site.backends)))
+    }
+}
+
+impl MeshService {
+    /// Returns `true` if `host` is the Service's DNS name, such as `cart.shop.svc.cluster.local`.
+    pub fn has_dns_name(&self, host: &str) -> bool {
+        host.split('.').take(3).eq([&*self.name, &*self.namespace, "svc"])
+    }
+}
+
+impl MeshProtocol {
+    /// Returns the protocol that a port's `appProtocol` declares.
+    pub fn from_app_protocol(app_protocol: Option<&str>) -> Self {
+        const HTTP: [&str; 7] =
+            ["http", "http2", "h2c", "grpc", "ws", "kubernetes.io/h2c", "kubernetes.io/ws"];
+        match app_protocol {
+            None => Self::Detect,
+            Some(name) if HTTP.iter().any(|http| name.eq_ignore_ascii_case(http)) => Self::Http,
+            Some(_) => Self::Opaque,
+        }
+    }
+}

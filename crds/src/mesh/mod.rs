@@ -1,0 +1,11 @@
+//! What the operator and a meshed sidecar exchange besides the configuration: the settings that are fixed
+//! when the pod is created, and the sidecar's report of its traffic.
+
+mod pod;
+mod report;
+
+pub use pod::{MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, SERVED_PORTS_ENV_VAR, ServedPort};
+pub use report::{
+    Direction, Edge, EdgeKey, EdgeProtocol, EdgeStats, EdgeTransport, LATENCY_BOUNDS_MICROS, MESH_PATH,
+    MeshReport,
+};

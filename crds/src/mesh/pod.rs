@@ -1,0 +1,84 @@
+//! The environment variables through which the webhook enables the mesh in a sidecar. They cannot be part of
+//! the configuration, because they describe hosts file entries and kernel rules that last as long as the pod.
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::units::ValueError;
+
+/// Holds the pod's [`MeshCapture`]. A sidecar without this variable ignores the mesh in its configuration.
+pub const MESH_ENV_VAR: &str = "SIDECAR_MESH";
+/// Holds the pod's [`ServedPort`]s, separated by commas.
+pub const SERVED_PORTS_ENV_VAR: &str = "SIDECAR_MESH_PORTS";
+/// Holds the pod's UID, by which callers notice that its IP address has been reused.
+pub const POD_UID_ENV_VAR: &str = "SIDECAR_POD_UID";
+
+/// How traffic reaches the sidecar of a meshed pod.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MeshCapture {
+    /// The hosts file maps Service names to loopback addresses.
+    #[default]
+    HostsFile,
+    /// Kernel rules redirect all outbound TCP connections.
+    Redirect,
+    /// Like `Redirect`, and a filter resets inbound plaintext connections to ports that are not open.
+    Filtered,
+}
+
+/// A container port of the pod and a Service port that leads to it, written as `8080=web:80`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServedPort {
+    pub container_port: u16,
+    /// Name of a Service in the pod's namespace.
+    pub service: String,
+    pub service_port: u16,
+}
+
+impl MeshCapture {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::HostsFile => "HostsFile",
+            Self::Redirect => "Redirect",
+            Self::Filtered => "Filtered",
+        }
+    }
+
+    /// Returns `true` if all outbound TCP connections reach the sidecar.
+    pub fn redirects(self) -> bool {
+        self != Self::HostsFile
+    }
+}
+
+impl FromStr for MeshCapture {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let mut modes = [Self::HostsFile, Self::Redirect, Self::Filtered].into_iter();
+        modes.find(|mode| mode.as_str().eq_ignore_ascii_case(text)).ok_or_else(|| {
+            ValueError::new(format!("{text:?} is not a capture mode"), "use HostsFile, Redirect or Filtered")
+        })
+    }
+}
+
+impl ServedPort {
+    /// Parses the value of [`SERVED_PORTS_ENV_VAR`], skipping entries that this release cannot parse.
+    pub fn parse_list(text: &str) -> Vec<Self> {
+        let parse = |entry: &str| {
+            let (container_port, service) = entry.split_once('=')?;
+            let (service, service_port) = service.split_once(':')?;
+            Some(Self {
+                container_port: container_port.parse().ok()?,
+                service: service.to_owned(),
+                service_port: service_port.parse().ok()?,
+            })
+        };
+        text.split(',').filter_map(parse).collect()
+    }
+}
+
+impl fmt::Display for ServedPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}:{}", self.container_port, self.service, self.service_port)
+    }
+}

@@ -1,0 +1,39 @@
+//! The `mesh` block of a policy.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::form::NAME_PATTERN;
+use crate::settings::MeshAccess;
+
+const MAX_NAMESPACES: u32 = 32;
+const MAX_EXCLUDED_SERVICES: u32 = 256;
+/// `NAME` or `NAMESPACE/NAME`.
+const SERVICE_PATTERN: &str = "^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?$";
+
+/// Selects the Services of a mesh, and who may call its pods.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MeshSpec {
+    #[serde(flatten)]
+    pub access: MeshAccess,
+
+    /// Other namespaces whose Services are captured too. Each must export its Services to this namespace
+    /// with the `sidecar.io/export-to` annotation.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = MAX_NAMESPACES),
+        inner(length(min = 1, max = 63), regex(pattern = NAME_PATTERN)),
+        extend("x-kubernetes-list-type" = "set")
+    )]
+    pub namespaces: Vec<String>,
+
+    /// Services that are called directly and in plaintext, as `NAME` or `NAMESPACE/NAME`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = MAX_EXCLUDED_SERVICES),
+        inner(length(min = 1, max = 127), regex(pattern = SERVICE_PATTERN)),
+        extend("x-kubernetes-list-type" = "set")
+    )]
+    pub exclude: Vec<String>,
+}
