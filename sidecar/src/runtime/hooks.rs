@@ -5,6 +5,7 @@
 //! \n`ready` is answered once the sidecar is serving. The postStart hook sends it, which delays the start of
 //! the pod's next container.
 //! \n`log` changes the log level. Its argument is the first letter of the level, as in `log d` for debug.
+//! \n`tap` streams requests, as [`tap`] describes.
 
 use std::{
     io::{self, Read, Write},
@@ -15,7 +16,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sidecar_core::telemetry::log::{self, Level};
+use sidecar_core::telemetry::{
+    log::{self, Level},
+    tap::{Tap, TapFilter},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
@@ -24,7 +28,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::command_socket::CommandSocket;
+use super::{command_socket::CommandSocket, tap};
 use crate::admin::SidecarHealth;
 
 const HOOK_SOCKET_FILE_NAME: &str = "leave.sock";
@@ -34,6 +38,7 @@ const HOOK_SOCKET_FILE_NAME: &str = "leave.sock";
 type HookCommand = [u8; 6];
 const START_DRAIN_COMMAND: &HookCommand = b"leave\n";
 const WAIT_READY_COMMAND: &HookCommand = b"ready\n";
+const TAP_COMMAND: &HookCommand = b"tap  \n";
 const LOG_LEVEL_COMMANDS: [(&HookCommand, Level); 5] = [
     (b"log e\n", Level::Error),
     (b"log w\n", Level::Warn),
@@ -109,13 +114,27 @@ pub(crate) fn wait_until_ready(state_dir: &Path, timeout: Duration) -> Result<()
     }
 }
 
+/// Asks the sidecar using `state_dir` for the requests that `filter` selects, and returns their stream.
+pub(crate) fn start_tap(state_dir: &Path, filter: &TapFilter) -> Result<net::UnixStream, HookError> {
+    let path = state_dir.join(HOOK_SOCKET_FILE_NAME);
+    let start = || {
+        let request = [&TAP_COMMAND[..], &serde_json::to_vec(filter)?, b"\n"].concat();
+        connect_and_write(&path, &request, IO_TIMEOUT)
+    };
+    start().map_err(|source| HookError::Unreachable { path, source })
+}
+
 /// Sends a command and returns the number of response bytes read.
 fn send(path: &Path, command: &HookCommand, read_timeout: Duration) -> io::Result<usize> {
+    connect_and_write(path, command, read_timeout)?.read(&mut [0])
+}
+
+fn connect_and_write(path: &Path, request: &[u8], read_timeout: Duration) -> io::Result<net::UnixStream> {
     let mut stream = net::UnixStream::connect(path)?;
     stream.set_write_timeout(Some(IO_TIMEOUT))?;
     stream.set_read_timeout(Some(read_timeout))?;
-    stream.write_all(command)?;
-    stream.read(&mut [0])
+    stream.write_all(request)?;
+    Ok(stream)
 }
 
 /// Serves hook commands. Cancels `pod_terminating` when the preStop hook runs. If the socket cannot be
@@ -124,12 +143,14 @@ pub(super) async fn serve(
     state_dir: PathBuf,
     pod_terminating: CancellationToken,
     health: Arc<SidecarHealth>,
+    tap: Tap,
 ) {
-    let consequence = "lifecycle hooks and `sidecar log` will not work";
+    let consequence = "lifecycle hooks, `sidecar log` and `sidecar tap` will not work";
     let Some(socket) = CommandSocket::open(&state_dir.join(HOOK_SOCKET_FILE_NAME), consequence).await else {
         return;
     };
     let mut waiting = JoinSet::new();
+    let mut taps = JoinSet::new();
     loop {
         while waiting.try_join_next().is_some() {}
         let mut stream = socket.accept().await;
@@ -142,6 +163,15 @@ pub(super) async fn serve(
                     // A write error only means that the client has disconnected.
                     let _ = timeout(IO_TIMEOUT, stream.write_all(b"\n")).await;
                 });
+            }
+            Some(TAP_COMMAND) => {
+                // A tap's error only means that its client has disconnected or stalled.
+                while taps.try_join_next().is_some() {}
+                if taps.len() < tap::MAX_TAPS {
+                    taps.spawn(tap::stream_requests(stream, tap.clone()));
+                } else {
+                    let _ = tap::reject(stream).await;
+                }
             }
             Some(command) => {
                 if let Some((_, level)) =
@@ -177,7 +207,12 @@ mod tests {
         let early = wait(Duration::from_secs(60));
         let leave = CancellationToken::new();
         let health = Arc::new(SidecarHealth::new());
-        let hooks = tokio::spawn(serve(directory.path().to_owned(), leave.clone(), Arc::clone(&health)));
+        let hooks = tokio::spawn(serve(
+            directory.path().to_owned(),
+            leave.clone(),
+            Arc::clone(&health),
+            Tap::default(),
+        ));
         let error = wait(CONNECT_RETRY_INTERVAL * 3).await.unwrap().unwrap_err().to_string();
         assert!(error.contains("is not ready"), "{error}");
         assert!(!early.is_finished());
@@ -194,7 +229,7 @@ mod tests {
         let leave = CancellationToken::new();
         let health = Arc::new(SidecarHealth::new());
         health.set_phase(LifecyclePhase::Started);
-        let hooks = tokio::spawn(serve(directory.path().to_owned(), leave.clone(), health));
+        let hooks = tokio::spawn(serve(directory.path().to_owned(), leave.clone(), health, Tap::default()));
         for level in [Level::Debug, Level::Info] {
             let path = directory.path().to_owned();
             let set = move || wait_until_ready(&path, IO_TIMEOUT).and_then(|()| set_log_level(&path, level));

@@ -80,7 +80,7 @@ fn drop_in_replacements_are_listed_separately() {
     assert_eq!(listed_commands(&help, "Drop-in replacements:"), ["balance", "l4", "login", "kv"]);
     assert_eq!(
         listed_commands(&help, "Commands:"),
-        ["run", "cache", "conf", "check", "top", "log", "completions", "help"]
+        ["run", "cache", "conf", "check", "top", "tap", "log", "completions", "help"]
     );
     assert!(help.lines().any(|line| line.starts_with("  cache ") && line.contains("warm")), "{help}");
 }

@@ -13,6 +13,8 @@ use std::{
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use tokio::{sync::oneshot, time::timeout};
 
+use super::tap::Tap;
+
 /// Maximum number of queued batches (4 MiB), enough for all threads and listeners to flush at the same time.
 const QUEUE_CAPACITY: usize = 64;
 
@@ -27,6 +29,7 @@ crds::metrics! {
 pub struct AccessLogWriter {
     queue: SyncSender<WriterCommand>,
     dropped_lines: Counter,
+    tap: Tap,
 }
 
 /// A buffer of complete lines.
@@ -49,9 +52,14 @@ impl AccessLogWriter {
         let (queue, batches) = sync_channel(QUEUE_CAPACITY);
         let dropped = Counter::default();
         DROPPED.register(registry, dropped.clone());
-        let writer = Self { queue, dropped_lines: dropped.clone() };
+        let writer = Self { queue, dropped_lines: dropped.clone(), tap: Tap::default() };
         thread::Builder::new().name("lines".to_owned()).spawn(move || run_writer(out, batches, &dropped))?;
         Ok(writer)
+    }
+
+    /// Returns the tap, which is the other destination of access log lines.
+    pub fn tap(&self) -> &Tap {
+        &self.tap
     }
 
     /// Queues a batch without blocking. The batch is dropped if the queue is full or closed.

@@ -11,3 +11,4 @@ pub mod metrics;
 pub mod process;
 pub mod series;
 pub mod spans;
+pub mod tap;

@@ -32,7 +32,7 @@ use sidecar_net::{
 
 pub(super) use self::authentication::{AuthorizedRequest, Reauthorization};
 use self::{
-    access_log::{AccessLogger, SpanExport},
+    access_log::{AccessLogger, ListenerTap, SpanExport},
     authentication::PendingDecision,
     client_address::TrustedProxies,
     local_endpoints::LocalEndpoint,
@@ -155,6 +155,7 @@ pub struct Filters {
     access_log: Option<AccessLogger>,
     /// The access log for health checks.
     health_check_log: Option<AccessLogger>,
+    tap: ListenerTap,
     tracing: Option<Tracing>,
     span_export: Option<SpanExport>,
     rate_limits: RateLimits,
@@ -223,6 +224,7 @@ impl Filters {
             health_check_log: log
                 .filter(|log| log.of.includes_health_checks())
                 .map(|log| AccessLogger::new(log, &services.log_writer)),
+            tap: ListenerTap::new(services.log_writer.tap(), log),
             tracing: config.tracing.clone(),
             span_export: exporter.map(|exporter| SpanExport::new(exporter, log)),
             rate_limits: RateLimits::new(

@@ -10,6 +10,7 @@ pub(crate) mod fuzzing;
 mod line;
 mod redact;
 mod span;
+mod tap;
 
 use std::{
     rc::Rc,
@@ -27,6 +28,7 @@ use sidecar_core::{
     telemetry::{log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporter},
 };
 
+pub(super) use self::tap::ListenerTap;
 use self::{
     line::{LogRecord, RecordKind},
     redact::QueryRedactor,
@@ -227,6 +229,9 @@ impl Drop for RequestLog<'_> {
             && self.should_log(logger)
         {
             self.write(logger, &mut self.state.log_buffer.borrow_mut());
+        }
+        if self.filters.tap.has_readers() {
+            self.filters.tap.publish(self);
         }
         if let (Some(spans), Some(trace)) = (self.filters.span_export(), &self.trace)
             && trace.span_ids().is_some()

@@ -1,0 +1,124 @@
+//! Tests `sidecar tap` against a running sidecar.
+
+use std::{
+    io::{BufRead, BufReader, Read},
+    net::SocketAddr,
+    process::{Child, Command, Stdio},
+};
+
+use serde_json::Value;
+use tempfile::TempDir;
+use testkit::{
+    Sidecar, free_port, get,
+    program::{Backend, config_with_http_listeners, http_listener_yaml, run, sidecar_path},
+    retry,
+};
+
+/// A sidecar with the listeners `quiet`, which has no access log, and `logged`.
+struct TappedSidecar {
+    sidecar: Sidecar,
+    state: TempDir,
+    quiet: SocketAddr,
+    logged: SocketAddr,
+    _backend: Backend,
+}
+
+impl TappedSidecar {
+    fn start() -> Self {
+        let state = tempfile::tempdir().unwrap();
+        let backend = Backend::start("one");
+        let [quiet, logged] = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
+        let sidecar = Sidecar::start(&["--state-dir", state.path().to_str().unwrap()]);
+        sidecar.write_config(&config_with_http_listeners(&[
+            http_listener_yaml("quiet", quiet.port(), &[backend.address]),
+            http_listener_yaml("logged", logged.port(), &[backend.address])
+                + "  accessLog: {errorsOnly: true, redact: [pin]}\n",
+        ]));
+        sidecar.wait_ready();
+        Self { sidecar, state, quiet, logged, _backend: backend }
+    }
+
+    /// Starts a tap and returns its first notice. The tap exits with the sidecar at the latest.
+    fn try_tap(&self, flags: &[&str]) -> (Child, String) {
+        let mut command = Command::new(sidecar_path());
+        command.arg("tap").arg("--state-dir").arg(self.state.path()).args(flags);
+        let mut tap =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut notice = String::new();
+        BufReader::with_capacity(1, tap.stderr.as_mut().unwrap()).read_line(&mut notice).unwrap();
+        (tap, notice)
+    }
+
+    fn tap(&self, flags: &[&str]) -> Child {
+        let (tap, notice) = self.try_tap(flags);
+        assert_eq!(notice, "tap started\n");
+        tap
+    }
+}
+
+fn wait_for_exit(mut tap: Child) -> (Option<i32>, String) {
+    let status = retry("the tap to exit", || tap.try_wait().unwrap());
+    let mut stderr = String::new();
+    tap.stderr.unwrap().read_to_string(&mut stderr).unwrap();
+    (status.code(), stderr)
+}
+
+#[test]
+fn prints_redacted_requests_of_every_listener() {
+    let mut fixture = TappedSidecar::start();
+    let mut tap = fixture.tap(&["--path", "/api", "--status", "200-299"]);
+    let mut lines = BufReader::new(tap.stdout.take().unwrap()).lines();
+    for (address, listener, expected) in [
+        (fixture.quiet, "quiet", "/api?token=REDACTED&pin=2"),
+        (fixture.logged, "logged", "/api?token=REDACTED&pin=REDACTED"),
+    ] {
+        get(address, "/other").unwrap();
+        get(address, "/api?token=1&pin=2").unwrap();
+        let line: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+        assert_eq!((&line["listener"], &line["path"]), (&listener.into(), &expected.into()));
+        line["time"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
+    }
+    assert_eq!(fixture.sidecar.terminate(), Some(0));
+    let (code, stderr) = wait_for_exit(tap);
+    assert!(code == Some(1) && stderr.contains("the sidecar ended the tap"), "{stderr}");
+}
+
+#[test]
+fn idle_tap_exits_when_reader_is_gone() {
+    let fixture = TappedSidecar::start();
+    let mut tap = fixture.tap(&[]);
+    drop(tap.stdout.take());
+    assert_eq!(wait_for_exit(tap), (Some(0), String::new()));
+
+    let mut tap = fixture.tap(&["--heartbeat-timeout", "1h"]);
+    drop(tap.stdin.take());
+    assert_eq!(wait_for_exit(tap), (Some(0), String::new()));
+
+    let (tap, notice) = fixture.try_tap(&["--heartbeat-timeout", "100ms"]);
+    let (code, stderr) = wait_for_exit(tap);
+    assert!(code == Some(1) && (notice + &stderr).contains("stopped sending heartbeats"), "{stderr}");
+}
+
+#[test]
+fn limits_concurrent_taps() {
+    let fixture = TappedSidecar::start();
+    let mut taps: Vec<Child> = (0..4).map(|_| fixture.tap(&[])).collect();
+    let (rejected, notice) = fixture.try_tap(&[]);
+    assert!(notice.contains("4 taps are already running"), "{notice}");
+    assert_eq!(wait_for_exit(rejected).0, Some(1));
+    let state = fixture.state.path().to_str().unwrap();
+    assert_eq!(
+        run(&["log", "--state-dir", state, "--level", "info"]).0,
+        Some(0),
+        "taps must not block hooks"
+    );
+
+    taps[0].kill().unwrap();
+    retry("a free slot", || {
+        let (tap, notice) = fixture.try_tap(&[]);
+        taps.push(tap);
+        (notice == "tap started\n").then_some(())
+    });
+    drop(fixture);
+    taps.into_iter().for_each(|tap| drop(wait_for_exit(tap)));
+}
