@@ -19,5 +19,6 @@ pub mod run;
 pub mod server;
 pub mod sidecars;
 pub mod telemetry;
+mod traffic;
 mod watch_backoff;
 pub mod webhook;

@@ -6,8 +6,10 @@ use serde::{Deserialize, Serialize};
 use super::is_default;
 use crate::units::AccountPattern;
 
-const MAX_RULES: u32 = 128;
-const MAX_ITEMS_PER_RULE: u32 = 64;
+/// Maximum number of rules in `allow`, and in `open`.
+pub const MAX_MESH_RULES: u32 = 128;
+/// Maximum length of each list in a rule.
+pub const MAX_ITEMS_PER_MESH_RULE: u32 = 64;
 /// The name of a ServiceAccount, or `*`.
 const ACCOUNT_NAME_PATTERN: &str = r"^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$";
 const ANY_ACCOUNT: &str = "*";
@@ -25,13 +27,13 @@ pub struct MeshAccess {
     /// The callers that each ServiceAccount admits. An account that no rule names in `to` admits every
     /// identity.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_RULES), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_MESH_RULES), extend("x-kubernetes-list-type" = "atomic"))]
     pub allow: Vec<MeshAllowRule>,
 
     /// Ports that accept every caller, even in plaintext, such as those for an ingress controller or
     /// Prometheus.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MAX_RULES), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_MESH_RULES), extend("x-kubernetes-list-type" = "atomic"))]
     pub open: Vec<MeshOpenRule>,
 }
 
@@ -50,20 +52,20 @@ pub enum MeshMode {
 pub struct MeshAllowRule {
     /// Names of the ServiceAccounts in this namespace whose pods are called, or `*` for all of them.
     #[schemars(
-        length(min = 1, max = MAX_ITEMS_PER_RULE),
+        length(min = 1, max = MAX_ITEMS_PER_MESH_RULE),
         inner(length(min = 1, max = 253), regex(pattern = ACCOUNT_NAME_PATTERN)),
         extend("x-kubernetes-list-type" = "atomic")
     )]
     pub to: Vec<String>,
 
     /// The callers. An empty list admits nobody.
-    #[schemars(length(max = MAX_ITEMS_PER_RULE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
     pub from: Vec<AccountPattern>,
 
     /// Container ports that the callers may reach. Defaults to all ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
-        length(max = MAX_ITEMS_PER_RULE),
+        length(max = MAX_ITEMS_PER_MESH_RULE),
         inner(range(min = 1, max = 65535)),
         extend("x-kubernetes-list-type" = "atomic")
     )]
@@ -77,7 +79,7 @@ pub struct MeshOpenRule {
     /// Names of the ServiceAccounts in this namespace whose pods open the ports. Defaults to all accounts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
-        length(max = MAX_ITEMS_PER_RULE),
+        length(max = MAX_ITEMS_PER_MESH_RULE),
         inner(length(min = 1, max = 253), regex(pattern = ACCOUNT_NAME_PATTERN)),
         extend("x-kubernetes-list-type" = "atomic")
     )]
@@ -85,7 +87,7 @@ pub struct MeshOpenRule {
 
     /// Container ports to open.
     #[schemars(
-        length(min = 1, max = MAX_ITEMS_PER_RULE),
+        length(min = 1, max = MAX_ITEMS_PER_MESH_RULE),
         inner(range(min = 1, max = 65535)),
         extend("x-kubernetes-list-type" = "atomic")
     )]

@@ -76,7 +76,7 @@ pub use kv::{
     default_snapshot_interval,
 };
 pub use limits::{MAX_RATE_LIMIT_PERIOD, MAX_RATE_LIMITS, RateLimit, RateLimitScope};
-pub use mesh::{MeshAccess, MeshAllowRule, MeshMode, MeshOpenRule};
+pub use mesh::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess, MeshAllowRule, MeshMode, MeshOpenRule};
 pub use oidc::{MAX_REDIRECT_HOSTS, MAX_SCOPES, MAX_SESSION_DURATION, MIN_SESSION_DURATION, OidcSettings};
 pub use patterns::{HEADER_PATTERN, HOST_PATTERN, PRINTABLE_PATTERN};
 pub use retries::{

@@ -7,8 +7,8 @@ use crds::units::{Duration, ValueError};
 use top_view::DisplayArgs;
 
 use super::{
-    LogLevel, ManifestArgs, OfflineArgs, StatusArgs, connection::ConnectionArgs, help::WithExamples,
-    output::OutputArgs,
+    EdgesArgs, LogLevel, ManifestArgs, OfflineArgs, StatArgs, StatusArgs, TapArgs,
+    connection::ConnectionArgs, help::WithExamples, output::OutputArgs,
 };
 
 /// Executable name under which the program acts as a kubectl plugin.
@@ -91,6 +91,24 @@ pub enum PluginCommand {
         ("Print a single report as JSON", "kubectl sidecar top web-0 --once -o json"),
     ])]
     Top(TopArgs),
+    /// Show the success rate, request rate and latency of each Service in the mesh, over the last minute
+    #[command(examples = &[
+        ("Show the Services of a namespace", "kubectl sidecar stat -n shop"),
+        ("Show the Services that a Deployment serves or calls", "kubectl sidecar stat deploy/web"),
+    ])]
+    Stat(StatArgs),
+    /// Show who calls whom in the mesh, whether with mutual TLS, and which calls would fail in Strict mode
+    #[command(examples = &[
+        ("Show the callers of a Service", "kubectl sidecar edges svc/cart -n shop"),
+        ("Write the allow rules for the traffic seen", "kubectl sidecar edges -n shop -o allow > allow.yaml"),
+    ])]
+    Edges(EdgesArgs),
+    /// Stream the HTTP and gRPC requests of a pod or of a workload's pods, with secrets redacted
+    #[command(examples = &[
+        ("Watch a Deployment's failing calls to a Service", "kubectl sidecar tap deploy/web --to cart --errors"),
+        ("Print a pod's requests for a path as JSON", "kubectl sidecar tap web-0 --path /api -o json"),
+    ])]
+    Tap(TapArgs),
     /// Set the log level of a running pod's sidecar
     #[command(examples = &[("Turn on debug logging", "kubectl sidecar log web-0 --level debug")])]
     Log(LogArgs),
@@ -98,6 +116,7 @@ pub enum PluginCommand {
     #[command(examples = &[
         ("Check a single namespace", "kubectl sidecar check -n shop"),
         ("Check manifests before applying them", "kubectl sidecar check -f manifests/"),
+        ("Print NetworkPolicies for a mesh, to review and apply", "kubectl sidecar check --network-policy -n shop"),
     ])]
     Check(CheckArgs),
     /// Inject the sidecar into manifests as the webhook would, and print them
@@ -185,6 +204,10 @@ pub struct CheckArgs {
     /// Check policies and pods in all namespaces; this is the default without --namespace
     #[arg(short = 'A', long, conflicts_with = "files")]
     pub all_namespaces: bool,
+
+    /// Instead of checking, print NetworkPolicies that close the plaintext ports of the namespace's mesh
+    #[arg(long, conflicts_with = "all_namespaces")]
+    pub network_policy: bool,
 
     #[command(flatten)]
     pub output: OutputArgs,

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use crds::names::ADMIN_PORT;
+use crds::{
+    mesh::{MESH_PATH, MeshReport},
+    names::ADMIN_PORT,
+};
 use http_body_util::{BodyExt, Limited};
 use hyper::{Request, StatusCode};
 use kube::{Client, client::Body};
@@ -41,6 +44,16 @@ impl PodProxy {
             QueryError::Unreachable(cause) if cause.is::<ProxyForbidden>() => cause.to_string(),
             _ => "no response".to_owned(),
         })
+    }
+
+    /// Returns the sidecar's traffic, `None` if it is not in a mesh, or a short reason why that is unknown.
+    pub(super) async fn query_mesh(&self) -> Result<Option<MeshReport>, String> {
+        let body = self.get(MESH_PATH).await.map_err(|error| match error.is::<ProxyForbidden>() {
+            true => format!("{error}, or the policy sets injection.localMetrics"),
+            false => error.to_string(),
+        })?;
+        let report = body.map(|body| serde_json::from_slice(&body)).transpose();
+        report.map_err(|_| QueryError::InvalidResponse.to_string())
     }
 
     /// Returns the body at `path`, or `None` on 404.

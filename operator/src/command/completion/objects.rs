@@ -1,7 +1,7 @@
 //! Looks up names in the kubeconfig and the cluster for completion.
 
 use crds::policy::SidecarPolicy;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, Service, ServiceAccount};
 use kube::{
     Api, ResourceExt,
     api::{ApiResource, DynamicObject, ListParams},
@@ -29,6 +29,8 @@ pub(super) async fn list_names(id: &str, prefix: &str, flags: &ConnectionArgs) -
             list(Api::all_with(connect(flags).ok()?.client, &ApiResource::erase::<Namespace>(&()))).await
         }
         "reference" => list_references(&POD.api_resource(), prefix, flags).await,
+        "to" => list_in_namespace(&ApiResource::erase::<Service>(&()), flags).await,
+        "from" => list_in_namespace(&ApiResource::erase::<ServiceAccount>(&()), flags).await,
         "filter" => list_references(&ApiResource::erase::<SidecarPolicy>(&()), prefix, flags).await,
         _ => None,
     }

@@ -14,7 +14,9 @@ async fn candidates(line: &str) -> String {
 #[tokio::test]
 async fn completes_subcommands_flags_and_values() {
     for (line, expected) in [
-        ("st", "status :4"),
+        ("st", "status stat :4"),
+        ("edges -o a", "allow :4"),
+        ("tap web --me", "--method :4"),
         ("-n status to", "top :4"),
         ("top --on", "--once :4"),
         ("status --cont", "--context :4"),

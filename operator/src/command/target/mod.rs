@@ -111,22 +111,35 @@ impl<'a> Target<'a> {
         args: &ConnectionArgs,
         mut notes: impl Write,
     ) -> Result<String, ClusterError> {
+        let (names, pod_count) = self.list_injected_pods(connection, args).await?;
+        let name = names.into_iter().next().unwrap_or_default();
+        if pod_count > 1 {
+            writeln!(notes, "Found {pod_count} pods, using pod/{name}")?;
+        }
+        Ok(name)
+    }
+
+    /// Returns the names of the pods with a sidecar, best first, and the number of all pods. Fails if no pod
+    /// has a sidecar.
+    pub(super) async fn list_injected_pods(
+        &self,
+        connection: &Connection,
+        args: &ConnectionArgs,
+    ) -> Result<(Vec<String>, usize), ClusterError> {
         let namespace = &connection.namespace;
-        let candidates = match self.is_pod() {
+        let mut candidates = match self.is_pod() {
             true => vec![PodRank::new(&self.fetch_pod(connection).await?)],
             false => self.rank_pods(connection).await?,
         };
         let object = self.describe(namespace);
-        let Some(best) = candidates.iter().max() else { return Err(ClusterError::NoPods { object }) };
+        candidates.sort_by(|left, right| right.cmp(left));
+        let Some(best) = candidates.first() else { return Err(ClusterError::NoPods { object }) };
         if !best.has_sidecar {
             let arguments = format!("{self} -n {namespace}{}", args.context_flags());
             return Err(ClusterError::NotInjected { object, arguments });
         }
-        let Reverse(name) = &best.name;
-        if candidates.len() > 1 {
-            writeln!(notes, "Found {} pods, using pod/{name}", candidates.len())?;
-        }
-        Ok(name.clone())
+        let injected = candidates.iter().filter(|pod| pod.has_sidecar);
+        Ok((injected.map(|pod| pod.name.0.clone()).collect(), candidates.len()))
     }
 
     async fn rank_pods(&self, connection: &Connection) -> Result<Vec<PodRank>, ClusterError> {

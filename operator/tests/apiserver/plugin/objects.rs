@@ -91,6 +91,29 @@ async fn log_passes_connection_flags_to_kubectl() -> Result<()> {
 }
 
 #[tokio::test]
+async fn tap_merges_all_pods_of_workload() -> Result<()> {
+    let workstation = setup().await?;
+    let injected = json!({"sidecar.io/injected-policy": "data"});
+    workstation
+        .create(&[pod(&json!({"name": "web-c", "labels": {"app": "web"}, "annotations": injected}))])?;
+    let script = r#"#!/bin/sh
+        read -r heartbeat && echo 'tap started' >&2 && echo "{\"listener\":\"$*\"}""#;
+    write_script(&workstation, "kubectl", script)?;
+    let output = workstation.kubectl("sidecar tap deploy/web -n $NS --context test --to svc/cart -o json")?;
+    for name in ["web-b", "web-c"] {
+        let expected = format!(
+            "{{\"pod\":\"{name}\",\"listener\":\"exec -i -n {} {name} -c sidecar --context=test -- /sidecar tap ",
+            workstation.namespace
+        );
+        let is_request = |line: &str| line.starts_with(&expected) && line.ends_with(" --to=cart\"}");
+        assert!(output.stdout.lines().any(is_request), "{output:?}");
+        assert!(output.stderr.contains(&format!("{name}: tap started\n")), "{output:?}");
+    }
+    assert!(output.stderr.ends_with("error: no pod is being tapped any more\n"), "{output:?}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn explain_and_check_name_ineffective_opt_in() -> Result<()> {
     let workstation = Workstation::new().await?;
     workstation.create(&[
@@ -119,6 +142,8 @@ async fn kubectl_completes_names_through_plugin() -> Result<()> {
     for (line, expected) in [
         ("top -n $NS web", "web-a\nweb-b\n:4\n"),
         ("--namespace=$NS explain deploy/", "deploy/web\n:4\n"),
+        ("edges -n $NS svc/", "svc/web\n:4\n"),
+        ("tap web-b -n $NS --to w", "web\n:4\n"),
         ("status -n kube-sy", "kube-system\n:4\n"),
     ] {
         assert_eq!(workstation.kubectl(&format!("__complete sidecar {line}"))?.stdout, expected, "{line}");

@@ -1,0 +1,50 @@
+use clap::Parser;
+use serde_json::{Value, json};
+use sidecar_core::telemetry::tap::TapFilter;
+
+use super::*;
+
+#[derive(Parser)]
+struct CommandLine<T: Args> {
+    #[command(flatten)]
+    args: T,
+}
+
+#[test]
+fn sidecar_accepts_forwarded_filter() {
+    let line = "tap web --to svc/cart:80 --from sa/web --path=-a --method GET --status 404,500-599 --errors";
+    let flags = CommandLine::<TapArgs>::parse_from(line.split(' ')).args.to_filter_flags();
+    let expected = TapFilter {
+        to: Some("cart:80".into()),
+        from: Some("web".into()),
+        path: Some("-a".into()),
+        method: Some("GET".into()),
+        status: vec![StatusRange::single(404), "500-599".parse().unwrap()],
+        errors: true,
+    };
+    assert_eq!(
+        CommandLine::<TapFilter>::parse_from(["tap".to_owned()].into_iter().chain(flags)).args,
+        expected
+    );
+    assert!(CommandLine::<TapArgs>::try_parse_from(["tap", "web", "--to", "deploy/cart"]).is_err());
+}
+
+#[test]
+fn formats_requests_in_both_directions() {
+    let mut request = json!({
+        "time": "2026-11-22T05:30:00.123Z", "listener": "mesh:shop/cart:80", "method": "POST", "path": "/Cart/\u{1b}Add",
+        "status": 200, "durationSeconds": 0.0012, "backend": "10.0.0.3:8080", "tries": 2, "cause": null, "grpcStatus": "UNKNOWN",
+    });
+    let format =
+        |request: &Value, format| line::format_request("web-1", &request.to_string(), format).unwrap();
+    assert_eq!(
+        format(&request, TapFormat::Text),
+        "05:30:00.123 web-1 to shop/cart:80 POST /Cart/?Add 200 1.2ms grpc=UNKNOWN backend=10.0.0.3:8080 tries=2"
+    );
+    request["listener"] = json!("mesh:inbound:8080");
+    request["clientId"] = json!("spiffe://cluster.local/ns/shop/sa/gateway");
+    assert!(format(&request, TapFormat::Text).contains(" web-1 from shop/gateway :8080 POST "));
+    let printed: Value = serde_json::from_str(&format(&request, TapFormat::Json)).unwrap();
+    request["pod"] = json!("web-1");
+    assert_eq!(printed, request);
+}

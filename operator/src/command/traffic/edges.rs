@@ -1,0 +1,154 @@
+//! `kubectl sidecar edges`: who calls whom, and whether the calls are encrypted.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
+
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use super::{ScopeArgs, Selection, TrafficError, TrafficView, allow, write_table};
+use crate::{
+    command::{
+        connection::{self, Connection, ConnectionArgs},
+        error::ClusterError,
+        output::{OutputArgs, OutputFormat, Printable},
+    },
+    inject::captured::BypassedHostname,
+    sidecars::sanitize,
+    traffic::{MeshEdge, Peer, UnreachablePod},
+};
+
+const COLUMNS: [&str; 9] =
+    ["FROM", "TO", "SERVICE", "PORT", "SECURITY", "RPS", "SUCCESS", "DENIED", "IN STRICT"];
+
+/// Arguments of `kubectl sidecar edges`.
+#[derive(Debug, Clone, Args)]
+pub struct EdgesArgs {
+    #[command(flatten)]
+    scope: ScopeArgs,
+
+    /// Output format; `allow` prints a policy patch with the rules that admit the calls seen
+    #[arg(short = 'o', long = "output", value_enum, default_value = "text", value_name = "FORMAT")]
+    format: EdgesFormat,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum EdgesFormat {
+    Text,
+    Json,
+    Yaml,
+    Allow,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct EdgeList<'a> {
+    items: &'a [MeshEdge],
+    not_captured: BTreeSet<UncapturedCall<'a>>,
+    unreachable: &'a [UnreachablePod],
+    #[serde(skip)]
+    view: &'a TrafficView,
+}
+
+/// A name whose calls bypass a workload's sidecar. Sampling can miss these calls, so they are listed whether
+/// or not they were seen.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct UncapturedCall<'a> {
+    from: &'a Peer,
+    name: String,
+    reason: &'static str,
+    why: String,
+}
+
+/// Prints the selected edges.
+pub async fn edges(
+    args: &EdgesArgs,
+    flags: &ConnectionArgs,
+    out: impl Write,
+    notes: impl Write,
+) -> Result<(), TrafficError> {
+    print_edges(args, &connection::connect(flags).map_err(ClusterError::from)?, out, notes).await
+}
+
+pub(super) async fn print_edges(
+    args: &EdgesArgs,
+    connection: &Connection,
+    out: impl Write,
+    notes: impl Write,
+) -> Result<(), TrafficError> {
+    let view = TrafficView::fetch(&args.scope, connection, notes).await?;
+    let format = match args.format {
+        EdgesFormat::Text => view.require_meshed_pods().map(|()| OutputFormat::Text)?,
+        EdgesFormat::Json => OutputFormat::Json,
+        EdgesFormat::Yaml => OutputFormat::Yaml,
+        EdgesFormat::Allow => {
+            return view.require_meshed_pods().and_then(|()| allow::print_rules(&view, out));
+        }
+    };
+    let list = EdgeList {
+        items: &view.edges,
+        not_captured: uncaptured_calls(&view),
+        unreachable: &view.survey.unreachable,
+        view: &view,
+    };
+    Ok(OutputArgs { format }.print(&list, out)?)
+}
+
+fn uncaptured_calls(view: &TrafficView) -> BTreeSet<UncapturedCall<'_>> {
+    let mut calls = BTreeSet::new();
+    for pod in view.selected_meshed_pods() {
+        let from = &pod.workload;
+        for BypassedHostname { name, reason, why } in &pod.not_captured {
+            // The name has the form `SERVICE[.NAMESPACE][:PORT]`.
+            let mut labels = name.split(':').next().unwrap_or_default().split('.');
+            let service = labels.next().unwrap_or_default();
+            let service = format!("{}/{service}", labels.next().unwrap_or(pod.namespace()));
+            if !matches!(&view.selection, Selection::Service(selected) if *selected != service) {
+                calls.insert(UncapturedCall {
+                    from,
+                    name: sanitize(name),
+                    reason: reason.as_str(),
+                    why: sanitize(why),
+                });
+            }
+        }
+        if pod.is_not_captured_truncated {
+            let why =
+                "more Services bypass the sidecar than the pod records; use capture: Redirect".to_owned();
+            calls.insert(UncapturedCall { from, name: "*".to_owned(), reason: "Truncated", why });
+        }
+    }
+    calls
+}
+
+impl Printable for EdgeList<'_> {
+    fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let home = self.view.home.as_deref();
+        let rows = self.items.iter().map(|edge| {
+            [
+                edge.from.display_name(home),
+                edge.to.iter().map(|peer| peer.display_name(home)).collect::<Vec<_>>().join(","),
+                self.view.display_service(edge.service.as_deref().unwrap_or_default()).to_owned(),
+                edge.port.to_string(),
+                edge.security.to_owned(),
+                edge.traffic.format_rate(),
+                edge.traffic.format_success(),
+                edge.traffic.counters.denied.to_string(),
+                edge.format_strict_outcome().to_owned(),
+            ]
+        });
+        match self.items {
+            [] => writeln!(out, "No calls were seen in the last minute.")?,
+            _ => write_table(out, COLUMNS, rows)?,
+        }
+        if !self.not_captured.is_empty() {
+            writeln!(out, "\nThese calls bypass the sidecar whenever they are made:")?;
+            let calls = self.not_captured.iter();
+            let rows = calls.map(|call| [call.from.display_name(home), call.name.clone(), call.why.clone()]);
+            write_table(out, ["FROM", "NAME", "REASON"], rows)?;
+        }
+        Ok(())
+    }
+}

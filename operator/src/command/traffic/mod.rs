@@ -1,0 +1,242 @@
+//! `kubectl sidecar stat` and `edges`: show the mesh's traffic of the last minute.
+
+mod allow;
+mod edges;
+mod stat;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Write},
+    sync::Arc,
+    time::Duration,
+};
+
+use clap::Args;
+use futures::{StreamExt, stream};
+use k8s_openapi::api::core::v1::Service;
+use kube::{Api, ResourceExt, api::ListParams};
+
+pub(super) use self::stat::format_latency;
+pub use self::{
+    edges::{EdgesArgs, edges},
+    stat::{StatArgs, stat},
+};
+use super::{
+    connection::Connection,
+    error::ClusterError,
+    injected_pods::visit_unfinished_pods,
+    pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
+    target::Target,
+};
+use crate::{
+    index::{KubePolicySource, ServiceInfo},
+    traffic::{MeshEdge, MeshSurvey, SurveyedPod, merge_edges},
+    webhook::PolicySource,
+};
+
+/// Time after which no further sidecars are queried.
+const TIME_LIMIT: Duration = Duration::from_secs(30);
+
+/// An error showing the mesh's traffic.
+#[derive(Debug, thiserror::Error)]
+pub enum TrafficError {
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error("{scope} has no meshed pod: add `mesh: {{}}` to a policy and restart its pods")]
+    NoMeshedPods { scope: String },
+    #[error("no sidecar reported its traffic")]
+    NoReports,
+    #[error("no calls to meshed pods were seen in the last minute: send some traffic and try again")]
+    NoCalls,
+    #[error("failed to write output")]
+    Write(#[from] io::Error),
+}
+
+/// The arguments that select the traffic.
+#[derive(Debug, Clone, Args)]
+pub struct ScopeArgs {
+    /// Show only the calls that a pod or workload such as deploy/web makes or serves, or the calls to svc/NAME
+    #[arg(value_name = "POD|TYPE/NAME")]
+    reference: Option<String>,
+
+    /// Show the traffic in all namespaces
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+}
+
+enum Selection {
+    Everything,
+    /// The calls to a Service, given as `NAMESPACE/NAME`.
+    Service(String),
+    /// The calls that these pods of the namespace make or serve.
+    Pods(BTreeSet<String>),
+}
+
+/// The traffic that the command line selects.
+struct TrafficView {
+    /// The namespace that names are relative to, or `None` for all namespaces.
+    home: Option<String>,
+    /// Names the selection in messages.
+    scope: String,
+    selection: Selection,
+    survey: MeshSurvey,
+    edges: Vec<MeshEdge>,
+}
+
+impl Selection {
+    async fn resolve(target: &Target<'_>, connection: &Connection) -> Result<Self, ClusterError> {
+        let object = target.fetch_object(connection).await?;
+        if target.kind.kind == "Service" {
+            return Ok(Self::Service(format!("{}/{}", connection.namespace, target.name)));
+        }
+        let mut names = BTreeSet::new();
+        if let Some(params) = target.pod_list_params(&object) {
+            visit_unfinished_pods(&connection.client, Some(&connection.namespace), params, |pod| {
+                names.extend(pod.name)
+            })
+            .await
+            .map_err(|error| target.list_error(connection, error))?;
+        }
+        Ok(Self::Pods(names))
+    }
+
+    /// Returns `true` if the pod's report is needed. Any pod may call a Service.
+    fn includes(&self, pod: &SurveyedPod) -> bool {
+        match self {
+            Self::Pods(names) => names.contains(&pod.name),
+            Self::Everything | Self::Service(_) => true,
+        }
+    }
+}
+
+impl TrafficView {
+    /// Queries the sidecars with the caller's credentials, and warns in `notes` of those that did not report.
+    async fn fetch(
+        args: &ScopeArgs,
+        connection: &Connection,
+        mut notes: impl Write,
+    ) -> Result<Self, TrafficError> {
+        let Connection { client, namespace } = connection;
+        let home = (!args.all_namespaces).then(|| namespace.clone());
+        let (scope, selection) = match (args.reference.as_deref().map(Target::parse).transpose()?, &home) {
+            (None, None) => ("the cluster".to_owned(), Selection::Everything),
+            (None, Some(_)) => (format!("namespace {namespace}"), Selection::Everything),
+            (Some(target), None) => {
+                return Err(ClusterError::NameInAllNamespaces { reference: target.to_string() }.into());
+            }
+            (Some(target), Some(_)) => {
+                (target.describe(namespace), Selection::resolve(&target, connection).await?)
+            }
+        };
+        let mut survey = list_objects(connection, args.all_namespaces).await?;
+        read_policies(connection, &mut survey, &mut notes).await?;
+        let query = |pod: &SurveyedPod| {
+            let sidecar = PodProxy::new(client, pod.namespace(), &pod.name);
+            async move { sidecar.query_mesh().await }
+        };
+        survey.query_sidecars(|pod| selection.includes(pod), TIME_LIMIT, query).await;
+        warn_of_unreachable_pods(&survey, &mut notes)?;
+        if !survey.unreachable.is_empty() && survey.pods.iter().all(|pod| pod.report.is_none()) {
+            return Err(TrafficError::NoReports);
+        }
+        survey.find_outside_callers(client).await;
+        let mut edges = merge_edges(&survey);
+        if let Selection::Service(service) = &selection {
+            edges.retain(|edge| edge.service.as_ref() == Some(service));
+        }
+        Ok(Self { home, scope, selection, survey, edges })
+    }
+
+    fn selected_meshed_pods(&self) -> impl Iterator<Item = &SurveyedPod> {
+        self.survey.pods.iter().filter(|pod| pod.capture.is_some() && self.selection.includes(pod))
+    }
+
+    /// Explains an empty table. For a script, an empty list is a valid result.
+    fn require_meshed_pods(&self) -> Result<(), TrafficError> {
+        let error = || TrafficError::NoMeshedPods { scope: self.scope.clone() };
+        self.selected_meshed_pods().next().map(drop).ok_or_else(error)
+    }
+
+    /// Shortens `NAMESPACE/NAME` for the user's namespace.
+    fn display_service<'a>(&self, service: &'a str) -> &'a str {
+        let local = service.split_once('/').filter(|(namespace, _)| self.home.as_deref() == Some(namespace));
+        local.map_or(service, |(_, name)| name)
+    }
+}
+
+async fn list_objects(connection: &Connection, all_namespaces: bool) -> Result<MeshSurvey, ClusterError> {
+    let Connection { client, namespace } = connection;
+    let (pods, services, scope) = match all_namespaces {
+        true => (Api::all(client.clone()), Api::<Service>::all(client.clone()), "all namespaces".to_owned()),
+        false => (
+            Api::namespaced(client.clone(), namespace),
+            Api::namespaced(client.clone(), namespace),
+            format!("namespace {namespace}"),
+        ),
+    };
+    let mut survey = MeshSurvey::default();
+    survey
+        .list_pods(&pods)
+        .await
+        .map_err(|error| ClusterError::api(format!("list pods in {scope}"), error))?;
+    let services = services.list(&ListParams::default()).await;
+    for service in services.map_err(|error| ClusterError::api(format!("list Services in {scope}"), error))? {
+        let name = format!("{}/{}", service.namespace().unwrap_or_default(), service.name_any());
+        survey.services.extend(ServiceInfo::parse(service).map(|info| (name, Arc::new(info))));
+    }
+    Ok(survey)
+}
+
+/// Reads the rules that predict the effect of Strict mode. The traffic can be shown without them.
+async fn read_policies(
+    connection: &Connection,
+    survey: &mut MeshSurvey,
+    mut notes: impl Write,
+) -> io::Result<()> {
+    let source = &KubePolicySource { client: connection.client.clone(), index: Arc::default() };
+    let fetch = |namespace: String| async move { (source.fetch_policies(&namespace).await, namespace) };
+    let mut lists = stream::iter(survey.meshed_namespaces()).map(fetch).buffered(MAX_CONCURRENT_QUERIES);
+    while let Some((policies, namespace)) = lists.next().await {
+        match policies {
+            Ok(policies) => survey.set_policies(&namespace, &policies),
+            Err(error) => writeln!(
+                notes,
+                "warning: failed to read the policies of namespace {namespace}, so the effect of Strict mode may \
+                 be unknown: {}",
+                crate::errors::format_error(&error.source)
+            )?,
+        }
+    }
+    Ok(())
+}
+
+fn warn_of_unreachable_pods(survey: &MeshSurvey, mut notes: impl Write) -> io::Result<()> {
+    let mut by_reason = BTreeMap::<&str, Vec<String>>::new();
+    for pod in &survey.unreachable {
+        by_reason.entry(&pod.reason).or_default().push(format!("{}/{}", pod.namespace, pod.pod));
+    }
+    by_reason.iter().try_for_each(|(reason, pods)| {
+        writeln!(notes, "warning: no report from {}: {reason}", pods.join(", "))
+    })
+}
+
+/// Writes aligned columns. Empty cells are shown as `-`.
+fn write_table<const N: usize>(
+    out: &mut dyn Write,
+    titles: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> io::Result<()> {
+    let rows = rows.map(|row| row.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }));
+    let rows: Vec<[String; N]> = [titles.map(str::to_owned)].into_iter().chain(rows).collect();
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default()
+    });
+    for row in &rows {
+        let cells: Vec<String> =
+            row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        writeln!(out, "{}", cells.join("  ").trim_end())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,153 @@
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::{testing::*, *};
+
+fn describe(survey: &MeshSurvey) -> Vec<String> {
+    let describe = |edge: &MeshEdge| {
+        let to: Vec<_> = edge.to.iter().map(|peer| peer.display_name(Some("shop"))).collect();
+        format!(
+            "{} > {}:{} {}, {} requests, {} denied, {}",
+            edge.from.display_name(Some("shop")),
+            to.join(","),
+            edge.port,
+            edge.security,
+            edge.traffic.counters.requests,
+            edge.traffic.counters.denied,
+            edge.format_strict_outcome()
+        )
+    };
+    merge_edges(survey).iter().map(describe).collect()
+}
+
+#[test]
+fn counts_each_call_once() {
+    let mut survey = MeshSurvey::default();
+    for host in [1, 2] {
+        survey.add_pod(pod("web", host, "Redirect"), Some(&[outbound("cart", json!({"requests": 30}))]));
+    }
+    let received = [
+        inbound("shop/web", "cart", json!({"requests": 61})),
+        inbound("bank/teller", "cart", json!({"requests": 30, "denied": 30})),
+    ];
+    survey.add_pod(pod("cart", 3, "Redirect"), Some(&received));
+    assert_eq!(
+        describe(&survey),
+        [
+            "bank/sa/teller > deploy/cart:8080 mTLS, 30 requests, 30 denied, fails",
+            "deploy/web > deploy/cart:8080 mTLS, 60 requests, 0 denied, works",
+        ]
+    );
+    assert_eq!(summarize_services(&merge_edges(&survey))["shop/cart"].format_rate(), "1.5");
+
+    survey.pods[0].report = None;
+    assert_eq!(describe(&survey)[1], "deploy/web > deploy/cart:8080 mTLS, 61 requests, 0 denied, works");
+}
+
+#[test]
+fn splits_denials_of_shared_account() {
+    let mut survey = MeshSurvey::default();
+    for (app, host, requests) in [("batch", 1, 10), ("web", 2, 30)] {
+        let mut pod = pod(app, host, "Redirect");
+        pod["spec"]["serviceAccountName"] = json!("default");
+        survey.add_pod(pod, Some(&[outbound("cart", json!({"requests": requests}))]));
+    }
+    let received = inbound("shop/default", "cart", json!({"requests": 41, "denied": 41}));
+    survey.add_pod(pod("cart", 3, "Redirect"), Some(&[received]));
+    survey.set_mesh(&json!({"allow": [{"to": ["cart"], "from": ["shop/other"]}]}));
+    assert_eq!(
+        describe(&survey),
+        [
+            "deploy/batch > deploy/cart:8080 mTLS, 10 requests, 10 denied, fails",
+            "deploy/web > deploy/cart:8080 mTLS, 30 requests, 31 denied, fails",
+        ]
+    );
+    survey.set_mesh(&json!({"allow": [{"to": ["cart"], "from": ["shop/default"]}]}));
+    assert!(describe(&survey).iter().all(|edge| edge.ends_with("works")));
+}
+
+#[test]
+fn plaintext_seen_by_both_sides_is_one_edge() {
+    let mut survey = MeshSurvey::default();
+    let sent = [
+        outbound("cart", json!({"peer": "", "transport": "Blocked", "requests": 5})),
+        outbound("db", json!({"peer": "", "transport": "Refused", "requests": 7})),
+        outbound("mail", json!({"peer": "", "transport": "Bypassed", "protocol": "Tcp", "port": 80})),
+    ];
+    survey.add_pod(pod("web", 1, "HostsFile"), Some(&sent));
+    survey.add_pod(pod("cart", 2, "HostsFile"), Some(&[bypassing("10.0.0.1", 8080)]));
+    survey.add_pod(pod("mail", 3, "HostsFile"), Some(&[bypassing("::ffff:10.0.0.1", 8080)]));
+    survey.add_pod(pod("db", 4, ""), None);
+    assert_eq!(
+        describe(&survey),
+        [
+            "deploy/web > deploy/cart:8080 plain (blocked), 5 requests, 0 denied, fails",
+            "deploy/web > deploy/db:8080 plain (refused), 7 requests, 0 denied, fails",
+            "deploy/web > deploy/mail:8080 plain (bypassed), 0 requests, 0 denied, works",
+        ]
+    );
+}
+
+#[test]
+fn plaintext_callers_fail_only_on_closed_ports() {
+    let mut survey = MeshSurvey::default();
+    let received = [
+        bypassing("10.0.0.2", 8080),
+        bypassing("10.0.0.2", 9090),
+        bypassing("192.168.0.1", 8081),
+        bypassing("203.0.113.9", 8080),
+    ];
+    survey.add_pod(pod("cart", 1, "Redirect"), Some(&received));
+    survey.add_pod(pod("legacy", 2, ""), None);
+    assert!(describe(&survey).iter().all(|edge| edge.ends_with("unknown")), "the policy is unknown");
+    survey.set_mesh(&json!({"open": [{"ports": [9090]}]}));
+    assert_eq!(
+        describe(&survey),
+        [
+            "203.0.113.9 > deploy/cart:8080 plain (bypassed), 0 requests, 0 denied, fails",
+            "node/one > deploy/cart:8081 plain (bypassed), 0 requests, 0 denied, unknown",
+            "deploy/legacy > deploy/cart:9090 plain (bypassed), 0 requests, 0 denied, works",
+            "deploy/legacy > deploy/cart:8080 plain (bypassed), 0 requests, 0 denied, fails",
+        ]
+    );
+}
+
+#[test]
+fn percentiles_merge_histograms() {
+    let mut survey = MeshSurvey::default();
+    let fast = json!({"requests": 100_000, "latency": [0, 100_000]});
+    let slow = json!({"requests": 2_000, "failures": 1, "latency": [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2_000]});
+    survey.add_pod(pod("web", 1, "Redirect"), Some(&[outbound("cart", fast)]));
+    survey.add_pod(pod("web", 2, "Redirect"), Some(&[outbound("cart", slow)]));
+    let traffic = &merge_edges(&survey)[0].traffic;
+    assert!((traffic.p50_seconds.unwrap() - 0.000_755).abs() < 1e-9, "{traffic:?}");
+    assert_eq!(traffic.p99_seconds, Some(60.0));
+    assert_eq!(traffic.format_success(), "99.99%");
+}
+
+#[test]
+fn tolerates_absurd_reports() {
+    let mut survey = MeshSurvey::default();
+    let max = u64::MAX;
+    let fields = json!({"requests": max, "failures": max, "denied": max, "latency": vec![max; 40], "failedMethods": {"/\u{1b}[2J": max}});
+    let edges =
+        [outbound("web", fields.clone()), inbound("shop/web", "web", fields), outbound("\u{1b}", json!({}))];
+    for host in [1, 2] {
+        survey.add_pod(pod("web", host, "Redirect"), Some(&edges));
+    }
+    let edges = merge_edges(&survey);
+    assert_eq!(summarize_services(&edges)["shop/web"].format_success(), "0.00%");
+    assert!(!serde_json::to_string(&edges).unwrap().contains("\\u001b"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_sidecars_are_named_within_time_limit() {
+    let mut survey = MeshSurvey::default();
+    (1..=100).for_each(|host| survey.add_pod(pod("web", host, "Redirect"), None));
+    let started_at = tokio::time::Instant::now();
+    survey.query_sidecars(|_| true, Duration::from_secs(8), |_| std::future::pending()).await;
+    assert_eq!(started_at.elapsed().as_secs(), 10);
+    let timed_out = survey.unreachable.iter().filter(|pod| pod.reason == "no response within 5 s");
+    assert_eq!((timed_out.count(), survey.unreachable.len()), (32, 100));
+}
