@@ -18,6 +18,7 @@ use top_view::document::{self, render_document};
 use super::{
     conditions::pluralize,
     pod_counts::{self, DriftedPod, PodDrift},
+    service_graph::ServiceGraph,
 };
 use crate::{
     index::{ConfigSyncState, Index, ObjectKey, PolicyInfo},
@@ -48,6 +49,7 @@ pub(crate) struct StatusPage {
     pub(crate) leader_gauge: Gauge,
     pub(crate) certificates: Vec<CertificateExpiry>,
     pub(crate) replica_name: String,
+    pub(crate) graph: ServiceGraph,
 }
 
 /// One row of the policy table.
@@ -146,6 +148,7 @@ impl StatusPage {
             }
             h2 { "Policies" }
             (render_policy_table(&rows))
+            (self.graph.render())
             h2 { "Certificates" }
             div .table #certificates { table { tbody { @for (row, _) in &certificates { (row) } } } }
             (render_remedies(&rows, certificate_expiring))
@@ -358,6 +361,7 @@ mod tests {
             leader_gauge: Gauge::default(),
             certificates: vec![certificate],
             replica_name: "operator-1".to_owned(),
+            graph: ServiceGraph::from_fn(|| Box::pin(std::future::pending())),
         };
         page.render(Timestamp::from_second(NOW).unwrap())
     }
@@ -366,8 +370,8 @@ mod tests {
         json!({"type": type_, "status": status, "reason": "Reason", "message": message, "lastTransitionTime": "2026-01-01T00:00:00Z"})
     }
 
-    #[test]
-    fn shows_remedies_only_for_current_problems() {
+    #[tokio::test]
+    async fn shows_remedies_only_for_current_problems() {
         let healthy =
             json!({"pods": {"matched": 1, "current": 1}, "conditions": [condition("Ready", "True", "")]});
         let html = render_page(&healthy, NOW + 10 * SECONDS_PER_DAY);
