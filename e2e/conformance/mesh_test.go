@@ -3,6 +3,7 @@ package mesh
 
 import (
 	"bytes"
+	"flag"
 	"io/fs"
 	"testing"
 	"testing/fstest"
@@ -16,17 +17,28 @@ const (
 	ours     = "mesh.yaml"
 )
 
-// The pods listen on ports of the Services that they call: their sidecars may have these ports on the loopback only if
-// the pods say that they only listen on their own address.
+var patchPods = flag.Bool("patch-pods", false, "Make the pods listen only on their own IP, for capture: HostsFile")
+
 func TestMesh(t *testing.T) {
 	options := conformance.DefaultOptions(t)
+	if *patchPods {
+		options.ManifestFS = append(options.ManifestFS, fstest.MapFS{ours: {Data: patchedManifests(t)}})
+		options.MeshManifests = ours
+	}
+	conformance.RunConformanceWithOptions(t, options)
+}
+
+// The pods listen on ports of the Services that they call. With the hosts file, their sidecars can use these ports on
+// loopback only if the pods listen on their own IP and declare that.
+func patchedManifests(t *testing.T) []byte {
 	manifests, err := fs.ReadFile(conformance.Manifests, upstream)
 	require.NoError(t, err)
-	template := []byte("  template:\n    metadata:\n")
-	require.Equal(t, 3, bytes.Count(manifests, template), "pod templates of %s", upstream)
-	annotated := append(bytes.Clone(template), "      annotations: {sidecar.io/listens-on: PodIP}\n"...)
-	manifests = bytes.ReplaceAll(manifests, template, annotated)
-	options.ManifestFS = append(options.ManifestFS, fstest.MapFS{ours: {Data: manifests}})
-	options.MeshManifests = ours
-	conformance.RunConformanceWithOptions(t, options)
+	for anchor, addition := range map[string]string{
+		"  template:\n    metadata:\n": "      annotations: {sidecar.io/listens-on: PodIP}\n",
+		"        - name: echo\n":       "          env: [{name: ECHO_POD_IP_ONLY, value: \"true\"}]\n",
+	} {
+		require.Equal(t, 3, bytes.Count(manifests, []byte(anchor)), "%q in %s", anchor, upstream)
+		manifests = bytes.ReplaceAll(manifests, []byte(anchor), []byte(anchor+addition))
+	}
+	return manifests
 }
