@@ -16,7 +16,7 @@ try: ## Build the sidecar, run it in front of three backends and kill one under 
 	@e2e/try
 
 .PHONY: demo
-demo: ## Start a cluster, install the operator and watch the injected sidecar balance requests
+demo: ## Start a cluster, install the operator and mesh an application
 	@e2e/demo
 
 # Each argument of hack/test is a stage. Within a stage, the lists between `+` run in parallel.
@@ -67,7 +67,7 @@ test-images: build
 
 .PHONY: test-local
 test-local: ## Run the unit, socket and process tests
-	$(TEST) $(LOCAL_TESTS) -- $(TEST_FLAGS) --skip privileged::
+	$(TEST) $(LOCAL_TESTS) -- $(TEST_FLAGS) --skip privileged:: --skip in_browser::
 
 .PHONY: test-api
 test-api: ## Test the CRDs, chart, webhook and controller against a real API server
@@ -105,6 +105,7 @@ test-protocols: build ## Test WebSocket, gRPC and ACME clients and a browser wit
 	hack/install-packages chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
 	e2e/bench/instructions --limits $(DEBUG)/sidecar
 	$(CARGO) test --workspace --test protocols
+	$(CARGO) test --workspace --lib in_browser::
 
 .PHONY: test-databases
 test-databases: build ## Run PostgreSQL, Redis and DNS clients through the sidecar against real servers
@@ -158,8 +159,13 @@ test-spark: test-images ## Run Spark jobs with spark-submit and the Spark operat
 test-cert-manager: test-images ## Test the operator with certificates from cert-manager (not in `test-all`; builds cert-manager once)
 	TESTS=cert_manager e2e/run
 
+.PHONY: test-mesh
+test-mesh: test-images ## Switch the mesh on and off under load, mesh podinfo and measure idle sidecars (not in `test-all`; builds podinfo once)
+	e2e/podinfo/build >/dev/null
+	TESTS=mesh e2e/run --nocapture
+
 .PHONY: test-conformance
-test-conformance: test-images ## Run the Gateway API mesh conformance tests on a real cluster (not in `test-all`; takes about ten minutes)
+test-conformance: test-images ## Run the Gateway API mesh conformance tests on a real cluster (not in `test-all`; takes about ten minutes; ONLY=REGEX selects tests)
 	IMAGES_BIN=$(DEBUG) e2e/conformance/run
 
 .PHONY: test-versions

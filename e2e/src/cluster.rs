@@ -1,7 +1,9 @@
 //! The cluster under test: the one in KUBECONFIG, or else the one created by `make cluster-up`.
 
 use std::{
-    env,
+    env, fs,
+    io::ErrorKind,
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
 
@@ -12,7 +14,7 @@ use kube::{
 };
 use testkit::{
     apiserver::{ApiServer, ensure_tools},
-    repo_root,
+    built_binary_path, repo_root,
 };
 
 use crate::process::{self, CommandOutput};
@@ -77,7 +79,19 @@ impl Cluster {
         process::run(Path::new("bash"), &["-euxo", "pipefail"], &self.kubeconfig, script).await
     }
 
-    /// Returns the API server's audit log. Works only with a server started by [`ApiServer::for_admission`].
+    /// Like [`shell`](Self::shell), with this build's `kubectl sidecar` plugin installed.
+    pub async fn shell_with_plugin(&self, script: &str) -> Result<CommandOutput> {
+        let directory = built_binary_path("operator")?.with_file_name("plugin");
+        fs::create_dir_all(&directory)?;
+        match symlink("../operator", directory.join("kubectl-sidecar")) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            linked => linked.context("cannot install the kubectl plugin")?,
+        }
+        self.shell(&format!("PATH='{}':$PATH\n{script}", directory.display())).await
+    }
+
+    /// Returns the API server's audit log. Works only with a `source` cluster, or a server started by
+    /// [`ApiServer::for_admission`].
     pub async fn audit_log(&self) -> Result<String> {
         let path = self.kubeconfig.with_file_name("log").join("audit.log");
         tokio::fs::read_to_string(&path).await.with_context(|| format!("cannot read {}", path.display()))

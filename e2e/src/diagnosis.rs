@@ -1,7 +1,11 @@
-//! Collects diagnostics for a failed scenario: pods, policies, events and logs.
+//! Collects diagnostics for a failed scenario: pods, policies, events, logs and mesh reports.
 
 use std::fmt::Write;
 
+use crds::{
+    mesh::MESH_PATH,
+    names::{ADMIN_PORT, annotations},
+};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{ResourceExt, api::ListParams};
 
@@ -49,6 +53,15 @@ pub(crate) async fn collect_diagnostics(namespace: &Namespace) -> String {
             usize::MAX,
         )
         .await;
+        if let Some(settings) = pod.annotations().get(annotations::MESH) {
+            let path = format!(
+                "/api/v1/namespaces/{}/pods/{}:{ADMIN_PORT}/proxy{MESH_PATH}",
+                namespace.name,
+                pod.name_any()
+            );
+            append_kubectl_output(&mut text, namespace, &["get", "--raw", &path], usize::MAX).await;
+            let _ = writeln!(text, "{}: {settings}", annotations::MESH);
+        }
     }
     let log = ["logs", "-n", operator::NAMESPACE, "-l", operator::SELECTOR, "--prefix", LOG_TAIL_FLAG];
     append_kubectl_output(&mut text, namespace, &log, usize::MAX).await;

@@ -8,6 +8,7 @@
 mod cluster;
 mod diagnosis;
 pub mod heartbeats;
+pub mod mesh;
 mod namespace;
 mod operator;
 mod process;

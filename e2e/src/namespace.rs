@@ -72,17 +72,16 @@ async fn run_scenario(
 ) -> Result<()> {
     let cluster = Cluster::connect().await?;
     Operator::new(&cluster).ensure_installed(values).await?;
-    Namespace::create_and_run(cluster, test, BTreeMap::new(), scenario).await
+    Namespace::create_and_run(cluster, unique_name(test), BTreeMap::new(), scenario).await
 }
 
 impl Namespace {
     async fn create_and_run(
         cluster: Cluster,
-        test: &str,
+        name: String,
         labels: BTreeMap<String, String>,
         scenario: impl AsyncFnOnce(&Self) -> Result<()>,
     ) -> Result<()> {
-        let name = format!("e2e-{test}-{}", unique_suffix());
         let metadata = ObjectMeta { name: Some(name.clone()), labels: Some(labels), ..ObjectMeta::default() };
         let namespace = Self { cluster, name };
         let namespaces = Api::<v1::Namespace>::all(namespace.cluster.client.clone());
@@ -119,7 +118,23 @@ impl Namespace {
         scenario: impl AsyncFnOnce(&Self) -> Result<()>,
     ) -> Result<()> {
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        Box::pin(Self::create_and_run(self.cluster.clone(), "other", labels, scenario)).await
+        Box::pin(Self::create_and_run(self.cluster.clone(), unique_name("other"), labels, scenario)).await
+    }
+
+    /// Runs part of a scenario in the namespace that a third party's manifests name. Fails if that namespace
+    /// is in use.
+    pub async fn with_named_namespace(
+        &self,
+        name: &str,
+        scenario: impl AsyncFnOnce(&Self) -> Result<()>,
+    ) -> Result<()> {
+        let namespaces = Api::<v1::Namespace>::all(self.cluster.client.clone());
+        eventually(POD_TIMEOUT, &format!("the previous run's namespace {name} is deleted"), async || {
+            let previous = namespaces.get_opt(name).await?;
+            Ok(previous.and_then(|previous| previous.metadata.deletion_timestamp).is_none().then_some(()))
+        })
+        .await?;
+        Box::pin(Self::create_and_run(self.cluster.clone(), name.to_owned(), BTreeMap::new(), scenario)).await
     }
 
     pub fn api<K>(&self) -> Api<K>
@@ -131,6 +146,18 @@ impl Namespace {
 
     pub async fn kubectl(&self, arguments: &[&str], input: &str) -> Result<CommandOutput> {
         self.cluster.kubectl(&[&["-n", &self.name], arguments].concat(), input).await
+    }
+
+    /// Runs `kubectl sidecar ARGUMENTS` in this namespace, requires it to succeed, and returns its stdout.
+    pub async fn plugin(&self, arguments: &str) -> Result<String> {
+        let script = format!("kubectl sidecar {arguments} -n {}", self.name);
+        Ok(self.cluster.shell_with_plugin(&script).await?.require_success()?.stdout)
+    }
+
+    /// Runs a command in a pod's container `app`, requires it to succeed, and returns its stdout.
+    pub async fn exec(&self, pod: &str, command: &[&str]) -> Result<String> {
+        let arguments = [&["exec", pod, "-c", "app", "--"], command].concat();
+        Ok(self.kubectl(&arguments, "").await?.require_success()?.stdout)
     }
 
     /// Applies all objects in one `kubectl apply` call and returns its output, even if it is rejected.
@@ -303,8 +330,8 @@ pub fn has_condition(pod: &Pod, kind: &str) -> bool {
     conditions.into_iter().flatten().any(|condition| condition.type_ == kind && condition.status == "True")
 }
 
-/// Returns a time-based suffix that differs between namespaces and between runs.
-fn unique_suffix() -> String {
+/// Returns a name with a time-based suffix, which differs between namespaces and between runs.
+fn unique_name(test: &str) -> String {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    format!("{:x}", now.as_nanos() & 0xffff_ffff)
+    format!("e2e-{test}-{:x}", now.as_nanos() & 0xffff_ffff)
 }

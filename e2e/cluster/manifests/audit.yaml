@@ -1,4 +1,4 @@
-# Only what admission said about pods: a test reads the audit annotations that the webhook set.
+# Only what tests read: the annotations that the webhook adds to a pod's creation, and the watches of sidecars.
 apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]
@@ -6,4 +6,7 @@ rules:
 - level: Metadata
   verbs: [create]
   resources: [{group: "", resources: [pods]}]
+- level: Metadata
+  verbs: [watch]
+  userGroups: ["system:serviceaccounts"]
 - level: None

@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time::timeout};
 
 /// Maximum response body size. A longer body is an error.
-const MAX_BODY: usize = 1 << 20;
+pub(super) const MAX_BODY: usize = 1 << 20;
 
 #[derive(Debug, Args)]
 pub struct GetArgs {
@@ -34,7 +34,7 @@ impl GetArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let authorization = self.authorization_file.map(fs::read_to_string).transpose()?;
         let mut client = KeepAliveClient { authorization, ..KeepAliveClient::new(self.url)? };
-        let (status, body) = client.send_to_url(Method::GET, self.timeout.as_std()).await?;
+        let (status, body) = client.send_to_url(Method::GET, Bytes::new(), self.timeout.as_std()).await?;
         super::print_result(&format!("{} {body}", status.as_u16()))?;
         Ok(if status.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
@@ -68,14 +68,15 @@ impl KeepAliveClient {
         Self { connection_per_request, ..self }
     }
 
-    /// Sends a request without a body to the client's URL.
+    /// Sends a request to the client's URL.
     pub(super) async fn send_to_url(
         &mut self,
         method: Method,
+        body: Bytes,
         limit: StdDuration,
     ) -> anyhow::Result<(StatusCode, String)> {
         let target = self.url.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-        self.send(method, &target, Bytes::new(), limit).await
+        self.send(method, &target, body, limit).await
     }
 
     /// Sends an arbitrary request to the same server.

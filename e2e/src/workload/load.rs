@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use clap::{Args, value_parser};
 use crds::units::Duration;
-use http::{Method, Response, Uri};
+use http::{Response, Uri};
 use http_body_util::Full;
 use parking_lot::Mutex;
 use tokio::{
@@ -23,7 +23,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    get::KeepAliveClient,
+    client::{Client, RequestArgs},
     log_progress, print_result,
     report::{LoadReport, ReportRecorder},
     server,
@@ -37,13 +37,12 @@ const FILE_POLL_INTERVAL: StdDuration = StdDuration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub struct LoadArgs {
-    /// URL to request, such as http://127.0.0.1:9000/.
-    #[arg(long)]
-    url: Uri,
-    /// Request method. Requests have no body.
-    #[arg(long, default_value = "GET")]
-    method: Method,
-    /// Number of workers, each with one connection.
+    /// URL to request, such as http://web/, grpc://web:8090/SERVICE/METHOD or tcp://web:9090. Can be repeated.
+    #[arg(long = "url", value_name = "URL", required = true)]
+    urls: Vec<Uri>,
+    #[command(flatten)]
+    request: RequestArgs,
+    /// Number of workers for each URL, each with one connection.
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u16).range(1..=1024))]
     concurrency: u16,
     /// Total requests per second across all workers; unlimited by default.
@@ -61,12 +60,9 @@ pub struct LoadArgs {
     /// Serve the current report on this port, at any path.
     #[arg(long)]
     report_port: Option<u16>,
-    /// Open a connection for each request.
+    /// Open a connection for each HTTP request.
     #[arg(long)]
     reconnect: bool,
-    /// Request timeout. A request that exceeds it counts as failed.
-    #[arg(long, default_value = "10s")]
-    timeout: Duration,
 }
 
 /// State shared by the workers.
@@ -101,15 +97,13 @@ impl LoadArgs {
             tokio::spawn(server::serve(listener, None, CancellationToken::new(), handler));
         }
         let mut workers = JoinSet::new();
-        let period = self.rate.map(|rate| StdDuration::from_secs(1) * u32::from(self.concurrency) / rate);
-        for _ in 0..self.concurrency {
-            workers.spawn(run_worker(
-                KeepAliveClient::new(self.url.clone())?.with_connection_per_request(self.reconnect),
-                self.method.clone(),
-                period,
-                self.timeout.as_std(),
-                shared.clone(),
-            ));
+        let worker_count = u32::from(self.concurrency) * u32::try_from(self.urls.len())?;
+        let period = self.rate.map(|rate| StdDuration::from_secs(1) * worker_count / rate);
+        for url in &self.urls {
+            for _ in 0..self.concurrency {
+                let client = Client::new(url, self.request.clone(), self.reconnect)?;
+                workers.spawn(run_worker(client, period, shared.clone()));
+            }
         }
         let monitor_task = tokio::spawn(log_progress_until_done(
             self.duration.map(Duration::as_std),
@@ -124,13 +118,7 @@ impl LoadArgs {
     }
 }
 
-async fn run_worker(
-    mut client: KeepAliveClient,
-    method: Method,
-    period: Option<StdDuration>,
-    limit: StdDuration,
-    shared: Arc<LoadState>,
-) {
+async fn run_worker(mut client: Client, period: Option<StdDuration>, shared: Arc<LoadState>) {
     let mut ticks = period.map(|period| {
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -141,7 +129,7 @@ async fn run_worker(
             ticks.tick().await;
         }
         let started_at = Instant::now();
-        let response = client.send_to_url(method.clone(), limit).await;
+        let response = client.send().await;
         let failed = response.is_err();
         {
             let mut recorder = shared.recorder.lock();

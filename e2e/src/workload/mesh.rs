@@ -38,7 +38,7 @@ impl MeshArgs {
 async fn respond(probes: Arc<BTreeMap<String, String>>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let probe = async {
         let url = probes.get(request.uri().path()).context("no such probe")?;
-        KeepAliveClient::new(url.parse()?)?.send_to_url(http::Method::GET, PROBE_TIMEOUT).await
+        KeepAliveClient::new(url.parse()?)?.send_to_url(http::Method::GET, Bytes::new(), PROBE_TIMEOUT).await
     };
     let (status, body) = probe.await.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, format!("{error:#}")));
     let mut response = Response::new(Full::new(Bytes::from(body)));

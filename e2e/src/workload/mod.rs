@@ -1,16 +1,22 @@
 //! The `workload` binary that test pods run. Each subcommand is minimal, so that a failure points to the
 //! sidecar.
-//! \n`serve` responds with the pod's name, `load` generates traffic and counts the responses, `get` sends one
+//!
+//! `serve` responds with the pod's name, `load` generates traffic and counts the responses, `get` sends one
 //! request, `beat` writes and reads heartbeats in the key-value store, and `sleep` waits. `webhook` mutates
 //! pods like a third-party webhook, and `mesh` is the proxy that it can inject. `echo` and `call` serve the
-//! Gateway API conformance tests, and `sts` exchanges tokens for credentials.
+//! Gateway API conformance tests, and `sts` exchanges tokens for credentials. `protocols` serves HTTP, gRPC and
+//! TCP, and `send` calls each of several URLs once.
 
 mod beat;
+mod client;
 mod echo;
 mod get;
+mod grpc;
 mod load;
 mod mesh;
+mod protocols;
 mod report;
+mod send;
 mod serve;
 mod server;
 mod sts;
@@ -25,7 +31,9 @@ use anyhow::Context;
 pub use beat::HeartbeatReport;
 use clap::Parser;
 use crds::units::Duration;
+pub use protocols::{GRPC_PORT, HTTP_PORT, METRICS_PORT, TCP_PORT};
 pub use report::{LoadReport, RequestFailure};
+pub use send::Responses;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -39,6 +47,10 @@ pub enum Workload {
     Load(load::LoadArgs),
     /// Send one GET and print status and body; fails unless the status is 2xx.
     Get(get::GetArgs),
+    /// Serve HTTP, gRPC and TCP, and respond with the name of the pod and the protocol.
+    Protocols(protocols::ProtocolsArgs),
+    /// Call each URL once, and print the responses and errors as JSON.
+    Send(send::SendArgs),
     /// Periodically write this pod's heartbeat key, and record when the keys of other pods change.
     Beat(beat::HeartbeatArgs),
     /// Wait for a signal, or for the given duration.
@@ -65,6 +77,8 @@ impl Workload {
             Self::Serve(serve) => serve.run(stop).await.map(|()| ExitCode::SUCCESS),
             Self::Load(load) => load.run(stop).await,
             Self::Get(get) => get.run().await,
+            Self::Protocols(protocols) => protocols.run(stop).await.map(|()| ExitCode::SUCCESS),
+            Self::Send(send) => send.run().await.map(|()| ExitCode::SUCCESS),
             Self::Beat(beat) => beat.run(stop).await.map(|()| ExitCode::SUCCESS),
             Self::Sleep { duration: None } => {
                 stop.cancelled().await;

@@ -11,8 +11,10 @@ use std::{
 use anyhow::Context;
 use bytes::Bytes;
 use http::{Request, Response};
-use http_body_util::Full;
-use hyper::{body::Incoming, service::service_fn};
+use hyper::{
+    body::{Body, Incoming},
+    service::service_fn,
+};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::{conn::auto, graceful::GracefulShutdown},
@@ -40,14 +42,15 @@ pub(super) async fn listen_on_all(port: u16) -> anyhow::Result<TcpListener> {
     }
 }
 
-pub(super) async fn serve<H, F>(
+pub(super) async fn serve<H, F, B>(
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     stop: CancellationToken,
     handler: H,
 ) where
     H: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
-    F: Future<Output = Response<Full<Bytes>>> + Send + 'static,
+    F: Future<Output = Response<B>> + Send + 'static,
+    B: Body<Data = Bytes, Error = Infallible> + Send + 'static,
 {
     let graceful = GracefulShutdown::new();
     loop {
@@ -83,11 +86,12 @@ pub(super) async fn serve<H, F>(
     }
 }
 
-async fn serve_connection<S, H, F>(stream: S, watcher: hyper_util::server::graceful::Watcher, handler: H)
+async fn serve_connection<S, H, F, B>(stream: S, watcher: hyper_util::server::graceful::Watcher, handler: H)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     H: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
-    F: Future<Output = Response<Full<Bytes>>> + Send + 'static,
+    F: Future<Output = Response<B>> + Send + 'static,
+    B: Body<Data = Bytes, Error = Infallible> + Send + 'static,
 {
     let service = service_fn(move |request| {
         let response = handler(request);

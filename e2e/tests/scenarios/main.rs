@@ -8,6 +8,8 @@ mod databases;
 mod dual_stack;
 mod examples;
 mod key_value;
+mod mesh;
+mod mesh_strict;
 mod names;
 mod platform;
 mod pods;

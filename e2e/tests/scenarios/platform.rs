@@ -250,26 +250,21 @@ async fn kubectl_plugin_reports_cluster_state() -> Result<()> {
         ns.apply_policy(&policy("web", &[listener("web", 9000, &[service_backend("web")])])).await?;
         LoadGenerator::start(ns, "client", 9000).await?;
         ns.apply(&[manifests::pod("plain", &["sleep"])]).await?;
-        let operator = testkit::built_binary_path("operator")?;
-        let plugin = async |subcommand: &str| {
-            let script = format!(
-                "folder=$(mktemp -d); trap 'rm -r $folder' EXIT\nln -s '{}' $folder/kubectl-sidecar\nPATH=$folder:$PATH\n\
-                 kubectl sidecar {subcommand} -n {}",
-                operator.display(),
-                ns.name,
-            );
-            Ok::<_, anyhow::Error>(ns.cluster.shell(&script).await?.require_success()?.stdout)
-        };
-        let checked = plugin("check").await?;
-        ensure!(!checked.contains("BAD") && checked.contains("the webhook responds and injects pods"), "{checked}");
-        let explained = plugin("explain client").await?;
-        for part in ["injected by policy web at generation 1", "running, ready, 0 restarts", "current, generation 1"] {
+        let checked = ns.plugin("check").await?;
+        ensure!(
+            !checked.contains("BAD") && checked.contains("the webhook responds and injects pods"),
+            "{checked}"
+        );
+        let explained = ns.plugin("explain client").await?;
+        for part in
+            ["injected by policy web at generation 1", "running, ready, 0 restarts", "current, generation 1"]
+        {
             ensure!(explained.contains(part), "{part} not found in: {explained}");
         }
-        let plain = plugin("explain plain").await?;
+        let plain = ns.plugin("explain plain").await?;
         ensure!(plain.contains("not injected: not annotated sidecar.io/inject"), "{plain}");
-        ensure!(plugin("status").await?.contains("client"));
-        let top_output = plugin("top client --once").await?;
+        ensure!(ns.plugin("status").await?.contains("client"));
+        let top_output = ns.plugin("top client --once").await?;
         ensure!(top_output.contains(&format!("at {}/client - all backends up", ns.name)), "{top_output}");
         Ok(())
     })

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use tokio::time::timeout;
 
-use super::{GRPC_CONTENT_TYPE, GRPC_PREFIX_LEN, grpc_frame};
+use crate::workload::grpc;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_BODY: usize = 1 << 20;
@@ -67,7 +67,7 @@ impl CallArgs {
                 if code.is_none_or(|code| code != "0") {
                     status = 503;
                 }
-                content = content.slice(GRPC_PREFIX_LEN.min(content.len())..);
+                content = grpc::unframe(&content);
             }
             super::super::print_result(&format_response(status, &head.headers, &content))?;
         }
@@ -83,8 +83,8 @@ impl CallArgs {
         let mut body = Bytes::new();
         if is_grpc {
             request = request.method(Method::POST).version(Version::HTTP_2);
-            request = request.header(CONTENT_TYPE, GRPC_CONTENT_TYPE).header(TE, "trailers");
-            body = grpc_frame(&[]);
+            request = request.header(CONTENT_TYPE, grpc::MEDIA_TYPE).header(TE, "trailers");
+            body = grpc::frame(&[]);
         }
         Ok(request.body(Full::new(body))?)
     }

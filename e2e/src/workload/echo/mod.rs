@@ -4,12 +4,12 @@
 
 pub(super) mod call;
 
-use std::{env, sync::Arc};
+use std::{convert::Infallible, env, sync::Arc};
 
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
-use http::{HeaderMap, HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http::{Request, Response};
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -22,14 +22,9 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::log_progress;
+use super::{grpc, log_progress, server};
 
-const GRPC_CONTENT_TYPE: &str = "application/grpc";
-
-/// A gRPC message starts with a one-byte compression flag and a four-byte length.
-const GRPC_PREFIX_LEN: usize = 5;
-
-/// Respond with the pod's name and the request headers, listening on the pod IP.
+/// Respond with the pod's name and the request headers.
 #[derive(Debug, Args)]
 pub struct EchoArgs {
     /// Ports for HTTP.
@@ -48,6 +43,9 @@ pub struct EchoArgs {
     crt: Option<String>,
     #[arg(long)]
     key: Option<String>,
+    /// Listen only on the pod IP, so that the sidecar can use the same ports on loopback.
+    #[arg(long, env = "ECHO_POD_IP_ONLY")]
+    pod_ip_only: bool,
 }
 
 impl EchoArgs {
@@ -56,13 +54,13 @@ impl EchoArgs {
         let plain = self.port.iter().filter(|port| !self.tls.contains(port));
         let mut servers = JoinSet::new();
         for port in plain.chain(&self.grpc) {
-            // Bind to the pod IP from the hosts file. A wildcard bind would stop the sidecar from using this
-            // port on loopback.
-            let mut addresses = lookup_host((&*name, *port)).await?;
-            let address = addresses.next().with_context(|| format!("{name} has no address"))?;
-            let listener =
-                TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
-            log_progress(&format!("{name} responds on {address}"));
+            let listener = if self.pod_ip_only {
+                let mut addresses = lookup_host((&*name, *port)).await?;
+                server::listen(addresses.next().with_context(|| format!("{name} has no address"))?).await?
+            } else {
+                server::listen_on_all(*port).await?
+            };
+            log_progress(&format!("{name} responds on {}", listener.local_addr()?));
             servers.spawn(serve(listener, Arc::clone(&name)));
         }
         stop.cancelled().await;
@@ -87,25 +85,13 @@ async fn serve(listener: TcpListener, name: Arc<str>) {
     }
 }
 
-fn respond(request: &Request<Incoming>, name: &str) -> Response<BoxBody<Bytes, anyhow::Error>> {
+fn respond(request: &Request<Incoming>, name: &str) -> Response<BoxBody<Bytes, Infallible>> {
     let mut text = format!("Hostname={name}\nURL={}\n", request.uri().path());
     for (name, value) in request.headers() {
         text.push_str(&format!("RequestHeader={name}:{}\n", String::from_utf8_lossy(value.as_bytes())));
     }
-    let is_grpc = request.headers().get(CONTENT_TYPE).is_some_and(|value| value == GRPC_CONTENT_TYPE);
-    if !is_grpc {
-        return Response::new(Full::new(Bytes::from(text)).map_err(anyhow::Error::from).boxed());
+    if grpc::is_call(request.headers()) {
+        return grpc::response(text.as_bytes());
     }
-    let trailers =
-        HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))]);
-    let body = Full::new(grpc_frame(text.as_bytes())).with_trailers(std::future::ready(Some(Ok(trailers))));
-    let mut response = Response::new(body.map_err(anyhow::Error::from).boxed());
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
-    response
-}
-
-/// Frames `content` as an uncompressed gRPC message.
-fn grpc_frame(content: &[u8]) -> Bytes {
-    let length = u32::try_from(content.len()).unwrap_or(u32::MAX);
-    [&[0], &length.to_be_bytes()[..], content].concat().into()
+    Response::new(Full::new(Bytes::from(text)).boxed())
 }
