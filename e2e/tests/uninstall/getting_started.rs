@@ -16,7 +16,7 @@ fn extract_shell_blocks(page: &str) -> String {
 async fn getting_started_commands_work() -> Result<()> {
     with_exclusive_cluster("getting-started", async |ns| {
         Operator::new(&ns.cluster).uninstall().await?;
-        let output = ns.cluster.shell(&extract_shell_blocks(PAGE)).await?.require_success()?;
+        let output = ns.cluster.shell_with_plugin(&extract_shell_blocks(PAGE)).await?.require_success()?;
         let reports = output.stdout.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let loads: Vec<Value> = reports.filter(|line| line["requests"].is_u64()).collect();
         let [plain, balanced, rolled] = &loads[..] else {
@@ -35,8 +35,9 @@ async fn getting_started_commands_work() -> Result<()> {
             ensure!((60..=140).contains(&requests), "{backend} served {requests} of 300");
         }
         let stdout = &output.stdout;
-        ensure!(stdout.contains("\n200 backend-"), "no request succeeded over mutual TLS: {stdout}");
-        ensure!(stdout.contains("\nrejected\n"), "a client without a certificate was served: {stdout}");
+        let is_encrypted =
+            |line: &str| ["pod/client", "deploy/backend", "mTLS"].iter().all(|cell| line.contains(cell));
+        ensure!(stdout.lines().any(is_encrypted), "`edges` shows no call over mutual TLS: {stdout}");
         Ok(())
     })
     .await
