@@ -114,6 +114,8 @@ pub mod annotations {
     /// On a ConfigMap that merges several policies: records the source policy of each part of the
     /// configuration. The operator uses it when one of those policies is deleted.
     pub const SOURCE_POLICIES: &str = "sidecar.io/origins";
+    /// On a ConfigMap with a mesh: the policy that defined the mesh, and its selection of Services.
+    pub const MESH_SELECTION: &str = "sidecar.io/mesh-selection";
     /// Set by the webhook: the names of all policies that configure the pod's sidecar, joined by `+`. The
     /// main policy comes first.
     pub const INJECTED_POLICY: &str = "sidecar.io/injected-policy";
@@ -135,6 +137,8 @@ pub mod annotations {
     pub const NOT_INTERCEPTED_HOSTS: &str = "sidecar.io/not-captured";
     /// Set by the webhook: the redirected Services and their IPs, as JSON.
     pub const REDIRECTED_SERVICES: &str = "sidecar.io/redirected";
+    /// Set by the webhook: how the pod takes part in its policy's mesh, or why it does not, as JSON.
+    pub const MESH: &str = "sidecar.io/mesh";
     /// Set by the webhook if it added a sysctl to let the sidecar bind privileged ports. The value is a JSON
     /// pointer to that sysctl.
     pub const ADDED_SYSCTL: &str = "sidecar.io/added-sysctl";

@@ -174,6 +174,22 @@ const DEFAULT_SITE_NAME: &str = "main";
     "rule": "!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key))))",
     "message": "a file sourced from a key requires the key-value store: kv must be set",
     "refusedIf": "a file has a `key` and `kv` is missing",
+}), json!({
+    "rule": "!has(self.mesh) || !has(self.http) || self.http.all(l, !has(l.port) || !(l.port in [15472, 15473]))",
+    "message": "a listener must not use port 15472 or 15473, which the mesh needs: change the listener's port",
+    "refusedIf": "`mesh` is set and a listener uses port 15472 or 15473",
+}), json!({
+    "rule": "!has(self.mesh) || !has(self.tcp) || self.tcp.all(l, !has(l.port) || !(l.port in [15472, 15473]))",
+    "message": "a listener must not use port 15472 or 15473, which the mesh needs: change the listener's port",
+    "refusedIf": "`mesh` is set and a listener uses port 15472 or 15473",
+}), json!({
+    "rule": "!has(self.mesh) || !has(self.kv) || !(self.kv.port in [15472, 15473])",
+    "message": "kv.port must not be 15472 or 15473, which the mesh needs: change kv.port",
+    "refusedIf": "`mesh` is set and `kv.port` is 15472 or 15473",
+}), json!({
+    "rule": "!has(self.mesh) || self.injection.mode != 'Container'",
+    "message": "mesh needs a native sidecar, which starts before the application: set injection.mode to Auto or Native",
+    "refusedIf": "`mesh` is set and `injection.mode` is `Container`",
 })]))]
 pub struct SidecarPolicySpec {
     /// Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace.

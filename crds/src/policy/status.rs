@@ -25,6 +25,9 @@ pub mod conditions {
     /// Traffic cannot bypass the policy's TLS and client authentication. The status lists this condition only
     /// as False (a bypass exists) or Unknown (one may exist).
     pub const ENFORCED: &str = "Enforced";
+    /// The mesh's pods accept and send only mutual TLS, apart from `open` and `exclude`. This condition is
+    /// present only while the policy has a mesh, or meshed pods remain after its removal.
+    pub const MUTUAL_TLS: &str = "MutualTLS";
     /// Pods with an outdated or missing sidecar have been replaced, if the policy asks for replacement. The
     /// status lists this condition only when it is not True.
     pub const REPLACED: &str = "Replaced";
@@ -32,7 +35,7 @@ pub mod conditions {
     pub const READY: &str = "Ready";
 }
 
-/// Maximum number of status conditions. The operator writes up to eight, and the rest are left for other
+/// Maximum number of status conditions. The operator writes up to nine, and the rest are left for other
 /// controllers.
 const MAX_CONDITIONS: u32 = 16;
 
@@ -45,7 +48,7 @@ pub struct SidecarPolicyStatus {
     pub observed_generation: Option<i64>,
 
     /// Accepted, ResolvedRefs, Programmed and Ready are always present. Healthy, Enforced and Replaced appear
-    /// only when not True, and Conflicted only when True. Messages suggest a fix.
+    /// only when not True, Conflicted only when True, and MutualTLS only with a mesh. Messages suggest a fix.
     #[schemars(
         length(max = MAX_CONDITIONS),
         extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"])

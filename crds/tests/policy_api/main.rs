@@ -8,6 +8,7 @@ mod files;
 mod http_and_injection;
 mod kv;
 mod l4;
+mod mesh;
 mod proxy;
 mod reapply;
 mod retries_and_http2;

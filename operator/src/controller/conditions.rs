@@ -67,6 +67,8 @@ pub(super) struct ConditionUpdates {
     pub conflicted: Option<ConditionUpdate>,
     /// Set if traffic bypasses the policy's TLS or authentication, or may do so.
     pub enforced: Option<ConditionUpdate>,
+    /// Set if the policy has a mesh, or meshed pods remain after its removal.
+    pub mutual_tls: Option<ConditionUpdate>,
     pub ready: ConditionUpdate,
 }
 
@@ -86,6 +88,7 @@ pub(super) fn build_conditions(
         (conditions::HEALTHY, updates.unhealthy.as_ref()),
         (conditions::CONFLICTED, updates.conflicted.as_ref()),
         (conditions::ENFORCED, updates.enforced.as_ref()),
+        (conditions::MUTUAL_TLS, updates.mutual_tls.as_ref()),
         (conditions::REPLACED, replaced),
         (conditions::READY, Some(&updates.ready)),
     ];
@@ -151,6 +154,7 @@ mod tests {
             conflicted: None,
             unhealthy: None,
             enforced: None,
+            mutual_tls: None,
             ready,
         }
     }

@@ -16,7 +16,8 @@ use k8s_openapi::{
 
 use crate::{
     index::{
-        Digest, ObjectKey, OwnedKind, config_map_digest, role_binding_digest, role_digest, service_digest,
+        Digest, MeshSelection, ObjectKey, OwnedKind, config_map_digest, role_binding_digest, role_digest,
+        service_digest,
     },
     resolve::deleted::ConfigProvenance,
 };
@@ -47,6 +48,16 @@ impl DesiredObject {
                 .insert(annotations::SOURCE_POLICIES.to_owned(), text);
         }
         Self::ConfigMap(Box::new(ConfigMap { metadata, data: Some(versions), ..ConfigMap::default() }))
+    }
+
+    /// Records the selection of a mesh's Services on a ConfigMap.
+    pub(super) fn with_mesh_selection(mut self, selection: Option<MeshSelection>) -> Self {
+        let text = selection.and_then(|selection| serde_json::to_string(&selection).ok());
+        if let (Self::ConfigMap(object), Some(text)) = (&mut self, text) {
+            let all = object.metadata.annotations.get_or_insert_default();
+            all.insert(annotations::MESH_SELECTION.to_owned(), text);
+        }
+        self
     }
 
     /// Builds the headless Service for peer discovery in a policy's key-value group. It includes unready

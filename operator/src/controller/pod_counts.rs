@@ -17,11 +17,12 @@ use crds::{
 use sha2::{Digest, Sha256};
 
 use crate::{
-    index::{ConfigSyncState, Index, ObjectKey, PodInfo},
+    index::{ConfigSyncState, Index, MetadataMap, ObjectKey, PodInfo},
     inject::{
         InjectSettings,
         captured::{RedirectedServices, names::captured_service_ports},
         cluster::ClusterInfo,
+        mesh_drift::MeshDrift,
         pod_profile::PodProfile,
         template,
     },
@@ -30,7 +31,7 @@ use crate::{
 
 /// Pod annotations that the webhook sets for information only. They do not affect the sidecar template, so
 /// they are ignored when hashing it.
-const INFORMATIONAL_ANNOTATIONS: [&str; 7] = [
+const INFORMATIONAL_ANNOTATIONS: [&str; 8] = [
     annotations::INJECTED_GENERATION,
     annotations::SIDECAR_TEMPLATE_HASH,
     annotations::INJECTION_DECISION,
@@ -38,6 +39,7 @@ const INFORMATIONAL_ANNOTATIONS: [&str; 7] = [
     annotations::INTERCEPTED_PORTS,
     annotations::NOT_INTERCEPTED_HOSTS,
     annotations::REDIRECTED_SERVICES,
+    annotations::MESH,
 ];
 
 /// How a pod deviates from its policy. Variants are in eviction order.
@@ -72,10 +74,11 @@ pub(super) fn drifted_pods(
     let mut drifted = Vec::new();
     let mut add = |key: &ObjectKey, policy: &SidecarPolicy, pods: &mut dyn Iterator<Item = &Arc<PodInfo>>| {
         let mut detector = DriftDetector::new(key, policy, index, &cluster, settings);
+        let mesh_fingerprint = detector.mesh.fingerprint();
         let mut drifts =
             pods.filter_map(|pod| Some((Arc::clone(pod), detector.detect_drift(key, pod)?))).peekable();
         if drifts.peek().is_some() {
-            let template_hash = default_template_hash(key, policy, &cluster, settings);
+            let template_hash = default_template_hash(key, policy, &cluster, settings, mesh_fingerprint);
             let drifts = drifts.map(|(pod, drift)| DriftedPod {
                 pod,
                 drift,
@@ -172,10 +175,12 @@ fn default_template_hash(
     policy: &SidecarPolicy,
     cluster: &ClusterInfo,
     settings: &InjectSettings,
+    mesh_fingerprint: Option<String>,
 ) -> Arc<str> {
     let platform = cluster.platform_for_namespace(&key.namespace, &BTreeMap::new());
-    let hashes = template::acceptable_template_hashes(policy, &BTreeMap::new(), platform, settings)
+    let mut hashes = template::acceptable_template_hashes(policy, &BTreeMap::new(), platform, settings)
         .unwrap_or_default();
+    hashes.extend(mesh_fingerprint);
     hex::encode(&Sha256::digest(hashes.join(" "))[..8]).into()
 }
 
@@ -190,6 +195,9 @@ struct DriftDetector<'a> {
     template_hashes_by_annotations: HashMap<BTreeMap<String, String>, Vec<String>>,
     /// Service ports whose traffic would be redirected to the sidecar in a new pod.
     captured_ports: Vec<CapturedPort>,
+    mesh: MeshDrift<'a>,
+    /// Comparing a pod takes time linear in the mesh's Services, but the pods of a workload share annotations.
+    mesh_drift_by_annotations: HashMap<MetadataMap, bool>,
 }
 
 impl<'a> DriftDetector<'a> {
@@ -210,7 +218,17 @@ impl<'a> DriftDetector<'a> {
             settings,
             template_hashes_by_annotations: HashMap::new(),
             captured_ports,
+            mesh: MeshDrift::new(&policy.spec, &key.namespace, index, settings),
+            mesh_drift_by_annotations: HashMap::new(),
         }
+    }
+
+    fn is_mesh_outdated(&mut self, pod: &PodInfo) -> bool {
+        if !pod.annotations.contains_key(annotations::MESH) {
+            return false;
+        }
+        let entry = self.mesh_drift_by_annotations.entry(pod.annotations.clone());
+        *entry.or_insert_with(|| self.mesh.is_outdated(&pod.annotations))
     }
 
     fn detect_drift(&mut self, key: &ObjectKey, pod: &PodInfo) -> Option<PodDrift> {
@@ -220,7 +238,8 @@ impl<'a> DriftDetector<'a> {
             Some(_) => {
                 let is_current = self.has_current_template(pod)
                     && !has_stale_redirect(pod, self.index)
-                    && !is_missing_captured_port(pod, &self.captured_ports);
+                    && !is_missing_captured_port(pod, &self.captured_ports)
+                    && !self.is_mesh_outdated(pod);
                 (!is_current).then_some(PodDrift::Outdated)
             }
         }

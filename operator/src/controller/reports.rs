@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use crds::policy::PodCounts;
 
-use super::conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates};
+use super::{
+    conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates},
+    mesh::NO_PODS_REASON,
+};
 use crate::index::ObjectKey;
 
 /// Partial reports, keyed by policy and then by scope.
@@ -76,6 +79,11 @@ pub(super) fn merge(reports: &BTreeMap<String, PolicyReport>) -> Option<PolicyRe
         unhealthy: worst(|updates| updates.unhealthy.as_ref()),
         conflicted: worst(|updates| updates.conflicted.as_ref()),
         enforced: worst(|updates| updates.enforced.as_ref()),
+        // A scope without pods must not hide what is known about the others.
+        mutual_tls: worst(|updates| {
+            updates.mutual_tls.as_ref().filter(|update| update.reason != NO_PODS_REASON)
+        })
+        .or_else(|| worst(|updates| updates.mutual_tls.as_ref())),
         ready: worst(|updates| Some(&updates.ready))?,
     };
     let pods = reports.values().fold(PodCounts::default(), |total, report| total + report.pod_counts);
@@ -100,6 +108,7 @@ mod tests {
             conflicted: None,
             unhealthy: None,
             enforced: None,
+            mutual_tls: None,
             ready: update(ready),
         };
         PolicyReport {

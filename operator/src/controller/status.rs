@@ -30,9 +30,14 @@ use crate::{
 /// Minimum time between two status writes for one policy.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Conditions that are present only while there is a problem.
-const CONDITIONS_SET_ONLY_ON_PROBLEM: [&str; 4] =
-    [conditions::HEALTHY, conditions::CONFLICTED, conditions::ENFORCED, conditions::REPLACED];
+/// Conditions that are not always present.
+const OPTIONAL_CONDITIONS: [&str; 5] = [
+    conditions::HEALTHY,
+    conditions::CONFLICTED,
+    conditions::ENFORCED,
+    conditions::MUTUAL_TLS,
+    conditions::REPLACED,
+];
 
 /// Writes policy status and publishes Events.
 pub(super) struct StatusWriter {
@@ -186,7 +191,7 @@ fn is_up_to_date(observed: &SidecarPolicyStatus, status: &SidecarPolicyStatus) -
         && observed
             .conditions
             .iter()
-            .filter(|condition| CONDITIONS_SET_ONLY_ON_PROBLEM.contains(&condition.type_.as_str()))
+            .filter(|condition| OPTIONAL_CONDITIONS.contains(&condition.type_.as_str()))
             .all(|old| status.conditions.iter().any(|condition| condition.type_ == old.type_))
 }
 

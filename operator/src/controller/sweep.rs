@@ -102,6 +102,7 @@ mod tests {
             digest: Default::default(),
             identity_bundle_digest: None,
             config_hashes: Default::default(),
+            mesh: None,
         };
         index.owned_objects(kind).set(ObjectKey::new(namespace, name), Some(info));
     }

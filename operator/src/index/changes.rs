@@ -93,6 +93,7 @@ impl Index {
     pub(super) fn on_service_access_changed(&self, service_namespace: &str) {
         let is_used = |policy: &PolicyInfo| {
             policy.referenced_services.iter().any(|service| service.namespace == service_namespace)
+                || self.mesh_namespaces(policy).iter().any(|namespace| namespace == service_namespace)
         };
         self.work_queue.enqueue(self.policies_where(is_used));
         self.requeue_policies_using_services(

@@ -10,6 +10,7 @@ mod effective;
 mod gateway_watches;
 mod intern;
 mod lenient;
+mod mesh;
 mod objects;
 mod owned;
 mod pods_by_policy;
@@ -32,6 +33,8 @@ mod work_queue;
 pub use cache::{CacheChange, ObjectKey, WatchCache};
 pub use intern::MetadataMap;
 pub use lenient::{MaybeParsed, UnparsablePolicy};
+pub use mesh::MeshSelection;
+pub(crate) use mesh::{EffectiveMesh, MeshState};
 pub use objects::{
     CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo,
     ServicePortInfo,

@@ -21,6 +21,7 @@ use kube::core::PartialObjectMeta;
 use super::{
     cache::ObjectKey,
     intern::{MetadataInterner, MetadataMap},
+    mesh::MeshSelection,
     owned::{self, Digest},
 };
 use crate::inject::{self, openshift::IdRanges};
@@ -215,6 +216,8 @@ pub struct OwnedObjectInfo {
     /// For a ConfigMap, the hash of each schema version of the sidecar configuration. Sidecars report the
     /// same hashes.
     pub config_hashes: BTreeSet<String>,
+    /// Set for a ConfigMap whose configuration has a mesh.
+    pub mesh: Option<MeshSelection>,
 }
 
 impl OwnedObjectInfo {
@@ -224,7 +227,9 @@ impl OwnedObjectInfo {
         let identity_bundle = bundle.map(|bundle| owned::bundle_digest(bundle));
         let config_hashes =
             owned::config_versions(&object).map(|version| configuration_hash(version)).collect();
+        let mesh = object.metadata.annotations.as_ref().and_then(|all| all.get(annotations::MESH_SELECTION));
         Some(Self {
+            mesh: mesh.and_then(|text| serde_json::from_str(text).ok()),
             identity_bundle_digest: identity_bundle,
             config_hashes,
             ..Self::new(object.metadata, digest)?
@@ -259,6 +264,7 @@ impl OwnedObjectInfo {
             digest,
             identity_bundle_digest: None,
             config_hashes: BTreeSet::new(),
+            mesh: None,
         })
     }
 }

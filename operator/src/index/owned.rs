@@ -49,8 +49,9 @@ impl fmt::Display for OwnedKind {
 pub(crate) fn config_map_digest(object: &ConfigMap) -> Digest {
     let versions = (BASE_CONFIG_VERSION..=NEWEST_CONFIG_VERSION)
         .map(|version| object.data.as_ref()?.get(&names::config_key(version)));
-    let origins = object.metadata.annotations.as_ref().and_then(|all| all.get(annotations::SOURCE_POLICIES));
-    compute_digest(&object.metadata, &(versions.collect::<Vec<_>>(), origins))
+    let records = [annotations::SOURCE_POLICIES, annotations::MESH_SELECTION]
+        .map(|name| object.metadata.annotations.as_ref()?.get(name));
+    compute_digest(&object.metadata, &(versions.collect::<Vec<_>>(), records))
 }
 
 /// Returns every version of the sidecar configuration in the ConfigMap.

@@ -183,8 +183,11 @@ impl ClusterPolicyInfo {
     pub fn is_defaults_only(&self) -> bool {
         let is_empty = |policy: &Arc<SidecarPolicy>| {
             let spec = &policy.spec;
-            let has_credentials = spec.aws_credentials.is_some();
-            spec.listeners().next().is_none() && spec.kv.is_none() && spec.files.is_none() && !has_credentials
+            spec.listeners().next().is_none()
+                && spec.mesh.is_none()
+                && spec.kv.is_none()
+                && spec.files.is_none()
+                && spec.aws_credentials.is_none()
         };
         self.defaults.is_some() && self.policy().map_or(!self.has_sidecar_features, is_empty)
     }

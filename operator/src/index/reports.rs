@@ -4,7 +4,7 @@ use std::{collections::HashMap, net::IpAddr};
 
 use tokio::time::Instant;
 
-use crate::sidecars::{DesiredConfig, SidecarProblem};
+use crate::sidecars::{DesiredConfig, SidecarMesh, SidecarProblem};
 
 /// The reports of one policy's sidecars on whether they run the desired configuration.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,6 +35,7 @@ impl SidecarReports {
                     pod,
                     state: state.clone(),
                     problem: None,
+                    mesh: None,
                     address: None,
                     state_since: now,
                 },
@@ -56,6 +57,8 @@ pub struct SidecarSyncStatus {
     pub state: ConfigSyncState,
     /// A problem that the sidecar reports about itself.
     pub problem: Option<SidecarProblem>,
+    /// The sidecar's part in the mesh. `None` if the pod is not meshed or the sidecar did not report it.
+    pub mesh: Option<SidecarMesh>,
     pub(crate) address: Option<IpAddr>,
     /// When the sidecar last confirmed that it runs the desired configuration. If it has not confirmed that
     /// yet, when the operator started waiting for it.

@@ -1,6 +1,9 @@
 //! Looks up routes and ReferenceGrants in the index, and requeues the policies that their changes affect.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use crds::names;
 
@@ -23,6 +26,17 @@ impl Index {
     pub fn routes_in(&self, namespace: &str) -> impl Iterator<Item = Arc<RouteInfo>> {
         let kinds = [RouteKind::Http, RouteKind::Grpc];
         kinds.into_iter().flat_map(|kind| self.routes(kind).values_in(namespace))
+    }
+
+    /// Returns the routes in a namespace, grouped by the Services that they attach to.
+    pub(crate) fn routes_by_service(&self, namespace: &str) -> HashMap<ObjectKey, Vec<Arc<RouteInfo>>> {
+        let mut groups: HashMap<ObjectKey, Vec<Arc<RouteInfo>>> = HashMap::new();
+        for route in self.routes_in(namespace) {
+            for service in route.parent_services().collect::<BTreeSet<_>>() {
+                groups.entry(service).or_default().push(Arc::clone(&route));
+            }
+        }
+        groups
     }
 
     /// Returns all routes, in arbitrary order.
@@ -51,7 +65,7 @@ impl Index {
         if services.is_empty() {
             return Vec::new();
         }
-        let mut policies = self.policies_where(|policy| !policy.referenced_services.is_disjoint(&services));
+        let mut policies = self.policies_where(|policy| self.uses_any_service(policy, &services));
         policies.retain(|policy| names::first_policy_name(&policy.name) == policy.name);
         policies.sort();
         policies
@@ -63,24 +77,10 @@ impl Index {
         routes.flat_map(|route| route.parent_services().collect::<Vec<_>>()).collect()
     }
 
-    /// Returns `true` if a route attached to one of `parent_services` has `backend_service` as a backend.
-    pub(crate) fn has_route_to(
-        &self,
-        parent_services: &BTreeSet<ObjectKey>,
-        backend_service: &ObjectKey,
-    ) -> bool {
-        let connects = |route: &Arc<RouteInfo>| {
-            route.has_backend(|service| service == backend_service)
-                && route.parent_services().any(|from| parent_services.contains(&from))
-        };
-        self.all_routes().iter().any(connects)
-    }
-
-    /// Requeues every policy that references one of these Services.
+    /// Requeues every policy that uses one of these Services.
     pub(super) fn requeue_policies_using_services(&self, services: &BTreeSet<ObjectKey>) {
         if !services.is_empty() {
-            self.work_queue
-                .enqueue(self.policies_where(|policy| !policy.referenced_services.is_disjoint(services)));
+            self.work_queue.enqueue(self.policies_where(|policy| self.uses_any_service(policy, services)));
         }
     }
 

@@ -1,6 +1,8 @@
 //! Tracks the EndpointSlice ports of headless Services, which are the only way to resolve a named
 //! `targetPort`.
 
+use std::collections::HashMap;
+
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use super::{CacheChange, Index, ObjectKey};
@@ -28,6 +30,15 @@ impl SlicePorts {
 }
 
 impl Index {
+    /// Returns the names and numbers of the endpoint ports of a namespace's headless Services, by Service.
+    pub(crate) fn endpoint_ports_by_service(&self, namespace: &str) -> HashMap<String, Vec<(String, u16)>> {
+        let mut ports: HashMap<String, Vec<(String, u16)>> = HashMap::new();
+        for slice in self.endpoint_slices.values_in(namespace) {
+            ports.entry(slice.service.clone()).or_default().extend_from_slice(&slice.ports);
+        }
+        ports
+    }
+
     /// Requeues the policies that use a Service whose named target ports may have changed.
     pub(super) fn on_slices_changed(&self, changes: &[CacheChange<SlicePorts>]) {
         let services = changes.iter().flat_map(|change| {

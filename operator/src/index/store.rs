@@ -203,6 +203,7 @@ impl Index {
     pub fn record_reports(&self, policy: &ObjectKey, reports: Option<SidecarReports>) {
         if self.sidecar_reports.set(policy.clone(), reports).is_some() {
             self.work_queue.enqueue([policy.clone()]);
+            self.work_queue.enqueue(self.mesh_owner(policy));
         }
     }
 

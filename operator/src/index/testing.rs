@@ -50,6 +50,26 @@ spec:
     index.policies.get(&key).unwrap()
 }
 
+/// Adds or replaces a policy with this YAML spec.
+pub(crate) fn add_policy_with_spec(
+    index: &Index,
+    namespace: &str,
+    name: &str,
+    spec: &str,
+) -> Arc<PolicyInfo> {
+    let mut policy = SidecarPolicy::new(name, serde_yaml::from_str(spec).unwrap());
+    policy.metadata.namespace = Some(namespace.to_owned());
+    policy.metadata.generation = Some(1);
+    let key = ObjectKey::new(namespace, name);
+    index.policies.set(key.clone(), PolicyInfo::parse(MaybeParsed(Ok(policy))));
+    index.policies.get(&key).unwrap()
+}
+
+pub(crate) fn add_namespace(index: &Index, name: &str, export_to: &str) {
+    let info = NamespaceInfo::from_export_annotation(export_to);
+    index.on_namespaces_changed(&Vec::from_iter(index.namespaces.set(ObjectKey::new("", name), Some(info))));
+}
+
 pub(crate) fn add_service(index: &Index, namespace: &str, name: &str, ports: &[(&str, u16)]) {
     let ports = ports
         .iter()

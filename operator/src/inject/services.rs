@@ -7,7 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use crds::{config::Transport, units::Duration};
+use crds::{
+    config::{MeshProtocol, Transport},
+    units::Duration,
+};
 use k8s_openapi::{api::core::v1, apimachinery::pkg::util::intstr::IntOrString};
 
 /// Values of `appProtocol` that mean HTTP/2. Kubernetes defines the first one; the others are in common use.
@@ -48,8 +51,12 @@ pub struct ServicePortInfo {
     pub transport: Option<Transport>,
     /// The numeric `targetPort`, or `None` if it refers to a named container port.
     pub target_port: Option<u16>,
+    /// The `targetPort`, if it is the name of a container port.
+    pub target_port_name: Option<String>,
     /// Whether its `appProtocol` declares HTTP/2.
     pub declares_http2: bool,
+    /// How the mesh treats the port, according to its `appProtocol`.
+    pub mesh_protocol: MeshProtocol,
 }
 
 impl ServiceInfo {
@@ -95,7 +102,12 @@ impl ServicePortInfo {
             Some(IntOrString::String(_)) => None,
             None => Some(number),
         };
+        let target_port_name = match port.target_port {
+            Some(IntOrString::String(name)) => Some(name),
+            _ => None,
+        };
         let transport = Transport::from_protocol(port.protocol.as_deref());
+        let mesh_protocol = MeshProtocol::from_app_protocol(port.app_protocol.as_deref());
         let app_protocol = port.app_protocol.unwrap_or_default();
         let http2 = HTTP2_APP_PROTOCOLS.iter().any(|name| name.eq_ignore_ascii_case(&app_protocol));
         Some(Self {
@@ -103,7 +115,9 @@ impl ServicePortInfo {
             name: port.name.unwrap_or_default(),
             transport,
             target_port: target,
+            target_port_name,
             declares_http2: http2,
+            mesh_protocol,
         })
     }
 }
@@ -127,6 +141,11 @@ impl<'a> TargetPorts<'a> {
         } else {
             Vec::new()
         };
+        Self { service, endpoint_ports }
+    }
+
+    /// Like [`Self::new`], for endpoint ports that were already looked up.
+    pub fn with_endpoint_ports(service: &'a ServiceInfo, endpoint_ports: Vec<(String, u16)>) -> Self {
         Self { service, endpoint_ports }
     }
 

@@ -7,7 +7,7 @@ use x509_parser::{parse_x509_certificate, prelude::GeneralName};
 
 use super::mirror::{RelayCache, RelayedKind, WatchTarget};
 use crate::{
-    index::{Index, ObjectKey, PolicyInfo},
+    index::{Index, ObjectKey},
     resolve::is_exported_to,
 };
 
@@ -66,11 +66,7 @@ impl RelayClient {
                     // If the policy was deleted, check its ConfigMap instead. That is the only remaining
                     // record of the Services that its pods use.
                     let config_map = || ObjectKey::new(namespace, names::policy_object_name(&policy.name));
-                    let references = |info: &PolicyInfo| {
-                        info.referenced_services.contains(target)
-                            || index.has_route_to(&info.referenced_services, target)
-                    };
-                    info.is_some_and(|info| references(&info))
+                    info.is_some_and(|info| index.uses_service(&info, target))
                         || (!is_complete && mirror.config_references_service(config_map(), target))
                 };
                 is_exported_to(index, &target.namespace, namespace) && policies.any(is_used)
@@ -83,6 +79,22 @@ impl RelayClient {
 mod tests {
     use super::*;
     use crate::index::testing;
+
+    #[test]
+    fn mesh_grants_access_to_consenting_namespaces() {
+        let index = Index::default();
+        testing::add_policy_with_spec(&index, "shop", "mesh", "{mesh: {namespaces: [pay, vault]}}");
+        for (namespace, export_to) in [("pay", "shop"), ("vault", ""), ("unlisted", "*")] {
+            testing::add_namespace(&index, namespace, export_to);
+        }
+        let client = RelayClient { policy: ObjectKey::new("shop", "mesh"), expires_at: 100 };
+        let may_read = |namespace: &str| {
+            let target =
+                WatchTarget { kind: RelayedKind::EndpointSlice, key: ObjectKey::new(namespace, "web") };
+            client.may_read(&target, &index, &RelayCache::default(), 0)
+        };
+        assert_eq!(["shop", "pay", "vault", "unlisted"].map(may_read), [true, true, false, false]);
+    }
 
     #[test]
     fn access_requires_unexpired_cert_and_same_namespace() {

@@ -85,10 +85,11 @@ impl RelayedResource for EndpointSlice {
     fn into_content(mut self) -> Value {
         for endpoint in &mut self.endpoints {
             endpoint.deprecated_topology = None;
-            // Sidecars read only the pod's name, which they display.
+            // Sidecars display the pod's name, and the mesh detects a reused IP address by its UID.
             endpoint.target_ref = endpoint.target_ref.take().map(|target| ObjectReference {
                 kind: target.kind,
                 name: target.name,
+                uid: target.uid,
                 ..ObjectReference::default()
             });
         }
@@ -342,13 +343,13 @@ mod tests {
     }
 
     #[test]
-    fn slice_keeps_pod_name() {
+    fn slice_keeps_pod_name_and_uid() {
         let mut slice = slice("a", "web", "10.0.0.1");
         let target = json!({"kind": "Pod", "name": "web-0", "namespace": "shop", "uid": "1"});
         slice.endpoints[0].target_ref = serde_json::from_value(target).unwrap();
         assert_eq!(
             slice.into_content()["endpoints"][0]["targetRef"],
-            json!({"kind": "Pod", "name": "web-0"})
+            json!({"kind": "Pod", "name": "web-0", "uid": "1"})
         );
     }
 

@@ -77,6 +77,8 @@ pub(crate) fn retain_deleted_policies(
         provenance.watch_own_pod =
             last_applied.provenance.as_ref().is_some_and(|provenance| provenance.watch_own_pod);
         mem::swap(config, &mut remainder);
+        // The directory must follow the cluster, because the IP of a deleted Service can be reused.
+        config.mesh = remainder.mesh.take();
     }
     let first = listener_names(config);
     merge_listeners(config, &remainder);

@@ -6,6 +6,7 @@
 pub(crate) mod deleted;
 mod files;
 pub(crate) mod last_applied;
+pub(crate) mod mesh;
 pub(crate) mod routes;
 pub(crate) mod service;
 pub(crate) mod validate;
@@ -30,7 +31,7 @@ use crds::{
 };
 
 use crate::{
-    index::{Index, ObjectKey, ParentRef, ServiceInfo, ServicePortInfo},
+    index::{EffectiveMesh, Index, ObjectKey, ParentRef, ServiceInfo, ServicePortInfo},
     inject::{
         captured::names::{is_captured_service_alias, service_fqdn},
         services::{ServiceInfoSource, TargetPorts},
@@ -52,6 +53,8 @@ pub(super) struct ResolvedPolicy {
     /// The status of each Gateway API route, with one entry per parent reference. Covers the routes attached
     /// to Services whose traffic the sidecar handles.
     pub routes: Vec<(ParentRef, RouteReport)>,
+    /// The mesh from which the configuration's directory was built.
+    pub mesh: Option<EffectiveMesh>,
 }
 
 /// A reference that does not resolve.
@@ -88,6 +91,8 @@ pub(crate) fn resolve(
     let http = spec.http.iter().filter_map(|listener| resolver.resolve_http(listener, &mut routes)).collect();
     let tcp = spec.tcp.iter().filter_map(|listener| resolver.resolve_tcp(listener, &mut routes)).collect();
     let udp = spec.udp.iter().filter_map(|listener| resolver.resolve_udp(listener, &mut routes)).collect();
+    let mesh = index.effective_mesh(key, &policy.spec);
+    let directory = mesh.as_ref().map(|mesh| resolver.resolve_mesh(mesh, &mut routes));
     let uid = policy.metadata.uid.as_deref();
     // The key-value group is named after the main policy, regardless of which other policies are merged into
     // it.
@@ -106,7 +111,7 @@ pub(crate) fn resolve(
         http,
         tcp,
         udp,
-        mesh: None,
+        mesh: directory,
         kv,
         files: policy.spec.files.as_ref().map(files::resolve_files),
         aws_credentials,
@@ -119,6 +124,7 @@ pub(crate) fn resolve(
         warnings: notes,
         endpoint_slice_namespaces: slice_namespaces,
         routes: routes.into_reports(),
+        mesh,
     }
 }
 
@@ -443,17 +449,26 @@ impl<'a> PolicyResolver<'a> {
         }
         self.endpoint_slice_namespaces.insert(key.namespace.clone());
         let port = find_service_port(key, &service, &reference.port, transport)?;
-        Ok(BackendSource::Service(ServiceBackend {
+        Ok(BackendSource::Service(self.service_backend(key, &service, port)))
+    }
+
+    fn service_backend(
+        &self,
+        key: &ObjectKey,
+        service: &ServiceInfo,
+        port: &ServicePortInfo,
+    ) -> ServiceBackend {
+        ServiceBackend {
             namespace: key.namespace.clone(),
             name: key.name.clone(),
             port_name: port.name.clone(),
             family: if service.is_ipv6_primary { AddressFamily::IPv6 } else { AddressFamily::IPv4 },
-            transport,
+            transport: port.transport.unwrap_or_default(),
             node_local: service.has_local_traffic_policy,
             session_affinity_timeout: None,
             cluster_address: service.cluster_ips.first().map(|ip| (*ip, port.number).into()),
-            headless_dns: self.headless_service_dns_backend(key, &service, port),
-        }))
+            headless_dns: self.headless_service_dns_backend(key, service, port),
+        }
     }
 
     /// Checks that the Service's namespace exports its Services to the policy's namespace. The error does not

@@ -1,9 +1,12 @@
 //! Queries running sidecars and compares their status with their policy. The controller connects to pod IPs,
 //! while `operator status` goes through the API server.
 
+mod mesh;
 mod query;
 mod report;
 
-pub(crate) use query::{QueryError, query, query_direct};
+pub(crate) use mesh::OLD_SIDECAR_PROBLEM;
+pub use mesh::{MeshSummary, SidecarMesh};
+pub(crate) use query::{QueryError, query, query_direct, query_mesh_direct};
 pub(crate) use report::sanitize;
 pub use report::{DesiredConfig, ReportedConfigState, SidecarProblem, SidecarReport};

@@ -13,6 +13,7 @@ mod evictions;
 mod garbage_collection;
 mod identity;
 mod lifecycle;
+mod mesh;
 mod metrics;
 mod openshift;
 mod other_webhook;

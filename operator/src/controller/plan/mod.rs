@@ -15,6 +15,7 @@ use k8s_openapi::api::rbac::v1::PolicyRule;
 use super::{
     conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates},
     enforced::report_bypasses,
+    mesh::{self, NO_PODS_REASON},
     objects::DesiredObject,
     pod_counts,
     programmed::{
@@ -25,13 +26,14 @@ use super::{
 };
 use crate::{
     identity,
-    index::{Index, ObjectKey, OwnedKind, PolicyInfo},
-    inject::{InjectError, InjectSettings, select, validate::check_bounds},
+    index::{EffectiveMesh, Index, MeshState, ObjectKey, OwnedKind, PolicyInfo},
+    inject::{InjectError, InjectSettings, combine::ListenerConflict, select, validate::check_bounds},
     resolve::{
         ResolvedPolicy,
         deleted::{self, LastAppliedConfig},
         is_exported_to,
         last_applied::{RetainedBackends, restore_last_applied_backends},
+        mesh::MESH_OBJECT,
         resolve,
         service::remove_stale_cluster_ips,
         validate::{config_errors, policy_errors},
@@ -105,7 +107,14 @@ pub(super) fn plan(
         return rejected_plan("NameTooLong", message, PodCounts::default());
     }
     match &info.policy {
-        Ok(policy) => plan_parsed_policy(info, policy, index, context, applied),
+        Ok(policy) => {
+            let mut plan = plan_parsed_policy(info, policy, index, context, applied);
+            // With `combine`, the policy that defines the mesh reports on all pods that use it.
+            if info.combined_sources.is_none() {
+                mesh::report_mutual_tls(&mut plan.conditions, &info.key, &policy.spec, index);
+            }
+            plan
+        }
         Err(error) => rejected_plan("Unreadable", unparsable_policy_message(error), PodCounts::default()),
     }
 }
@@ -130,6 +139,12 @@ fn plan_parsed_policy(
     let parts = info.combined_sources.as_ref();
     let provenance =
         parts.map(|parts| deleted::retain_deleted_policies(&mut resolution.config, policy, parts, applied));
+    if resolution.mesh.as_ref().is_some_and(|mesh| mesh.state == MeshState::PolicyDeleted)
+        && let Some(mesh) = &mut resolution.config.mesh
+        && let Some(previous) = applied.and_then(|applied| applied.config.mesh.as_ref())
+    {
+        mesh.access.clone_from(&previous.access);
+    }
     remove_stale_cluster_ips(&mut resolution.config, index);
     if !info.has_all_source_policies() {
         let owners = resolution.config.services().map(|service| service.namespace.clone());
@@ -149,13 +164,7 @@ fn plan_parsed_policy(
     };
     let size: usize = versions.values().map(String::len).sum();
     if size > MAX_CONFIG_BYTES {
-        let message = format!(
-            "the configuration is {} KiB, but a ConfigMap holds at most {} KiB: split the listeners and \
-             addresses across several policies",
-            size.div_ceil(1024),
-            MAX_CONFIG_BYTES / 1024
-        );
-        return rejected_plan("TooLarge", message, count(None));
+        return rejected_plan("TooLarge", too_large_message(&resolution.config, size), count(None));
     }
     let errors = versions.values().last().map(|newest| config_errors(&resolution.config, newest));
     if let Some(message) = errors.and_then(invalid_config_message) {
@@ -177,7 +186,8 @@ fn plan_parsed_policy(
         local_rules.push(read_rule("", "pods", None));
     }
     let object_key = ObjectKey::new(&info.key.namespace, names::policy_object_name(&info.key.name));
-    let config_map = DesiredObject::config_map(&object_key, &info.key, versions, provenance.as_ref());
+    let config_map = DesiredObject::config_map(&object_key, &info.key, versions, provenance.as_ref())
+        .with_mesh_selection(resolution.mesh.as_ref().map(EffectiveMesh::selection));
     let base_objects = std::iter::once(config_map).chain(kv_service).collect();
     let apply = append_rbac_objects(
         &info.key,
@@ -202,6 +212,12 @@ fn plan_parsed_policy(
     {
         updates.ready = update;
     }
+    if updates.resolved_refs.status == ConditionStatus::True
+        && let Some(mesh) = &resolution.mesh
+        && let Some(update) = mesh::unused_accounts_condition(mesh, &info.key.namespace, index)
+    {
+        updates.resolved_refs = update;
+    }
     report_bypasses(&mut updates, &info.key, &policy.spec, index, &context.settings.cluster_domain);
     ReconcilePlan {
         objects_to_delete: stale_objects(&info.key, &apply, index),
@@ -210,6 +226,21 @@ fn plan_parsed_policy(
         pod_counts: count(Some(&desired)),
         awaiting_first_poll: sidecars > 0 && reports.is_none(),
     }
+}
+
+fn too_large_message(config: &SidecarConfig, size: usize) -> String {
+    let remedy = match config.mesh.as_ref().map_or(0, |mesh| mesh.services.len()) {
+        0 => "split the listeners and addresses across several policies".to_owned(),
+        count => format!(
+            "the mesh has {count} Services. Remove entries from mesh.namespaces, add Services to mesh.exclude, or \
+             split the namespace"
+        ),
+    };
+    format!(
+        "the configuration is {} KiB, but a ConfigMap holds at most {} KiB: {remedy}",
+        size.div_ceil(1024),
+        MAX_CONFIG_BYTES / 1024
+    )
 }
 
 /// Returns the Conflicted condition if one of the policy's listeners is omitted from some pods because it
@@ -223,10 +254,17 @@ fn conflicted_condition(policy: &ObjectKey, index: &Index) -> Option<ConditionUp
         relevant.map(|conflict| (names::first_policy_name(combination), conflict))
     });
     let (main, conflict) = all_conflicts.next()?;
-    let message = format!(
-        "listener {} is omitted from the pods of policy {main}: {}. Give it a different name or port",
-        conflict.listener, conflict.reason
-    );
+    let ListenerConflict { listener, reason, .. } = conflict;
+    let added = index.policy(policy);
+    let spec = added.as_ref().and_then(|info| info.policy.as_ref().ok()).map(|policy| &policy.spec);
+    let message = match spec.is_some_and(|spec| spec.listeners().all(|other| other.name != listener)) {
+        true => format!(
+            "{listener} is omitted from the pods of policy {main}: {reason}. Keep it in only one policy"
+        ),
+        false => format!(
+            "listener {listener} is omitted from the pods of policy {main}: {reason}. Give it a different name or port"
+        ),
+    };
     Some(ConditionUpdate::new(ConditionStatus::True, "Conflicted", message))
 }
 
@@ -349,12 +387,17 @@ fn conditions_for_accepted_policy(
             conflicted: None,
             unhealthy: None,
             enforced: None,
+            mutual_tls: None,
             ready,
         };
     };
     let mut messages: Vec<String> = problems.iter().map(|problem| problem.message.clone()).collect();
     let mut message =
         "the configuration is applied, but listeners without a resolved backend return 503: see ResolvedRefs";
+    if problems.iter().all(|problem| problem.unresolved_object == MESH_OBJECT) {
+        message =
+            "the configuration is applied, but the mesh refers to an unavailable object: see ResolvedRefs";
+    }
     if !retained.is_empty() {
         messages.push(format!(
             "until then, the previously resolved backends stay in use: {}",
@@ -369,6 +412,7 @@ fn conditions_for_accepted_policy(
         conflicted: None,
         unhealthy: None,
         enforced: None,
+        mutual_tls: None,
         ready: ConditionUpdate::new(ConditionStatus::False, "UnresolvedRefs", message),
     }
 }
@@ -388,6 +432,7 @@ pub(super) fn report_without_pods(info: &PolicyInfo, context: &PlanContext) -> P
         return PolicyReport { conditions: updates, pod_counts: pods, awaiting_first_poll: false };
     }
     let true_condition = |reason, message: &str| ConditionUpdate::new(ConditionStatus::True, reason, message);
+    let has_mesh = info.policy.as_ref().is_ok_and(|policy| policy.spec.mesh.is_some());
     let waiting =
         "no pod uses the policy: configuration and permissions are created for the first one that does";
     let updates = ConditionUpdates {
@@ -397,6 +442,7 @@ pub(super) fn report_without_pods(info: &PolicyInfo, context: &PlanContext) -> P
         conflicted: None,
         unhealthy: None,
         enforced: None,
+        mutual_tls: has_mesh.then(|| ConditionUpdate::new(ConditionStatus::Unknown, NO_PODS_REASON, waiting)),
         ready: true_condition("NoPods", waiting),
     };
     PolicyReport { conditions: updates, pod_counts: PodCounts::default(), awaiting_first_poll: false }
@@ -430,6 +476,7 @@ fn rejected_plan(reason: &'static str, message: String, pods: PodCounts) -> Reco
         conflicted: None,
         unhealthy: None,
         enforced: None,
+        mutual_tls: None,
         ready: ConditionUpdate::new(
             ConditionStatus::False,
             "NotAccepted",

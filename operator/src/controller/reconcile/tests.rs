@@ -52,6 +52,7 @@ async fn reset_clears_partial_reports() {
         conflicted: None,
         unhealthy: None,
         enforced: None,
+        mutual_tls: None,
         ready: unresolved,
     };
     reconciler.reports.lock().update(
@@ -253,6 +254,7 @@ fn owned_object() -> OwnedObjectInfo {
         digest: Default::default(),
         identity_bundle_digest: None,
         config_hashes: Default::default(),
+        mesh: None,
     }
 }
 

@@ -5,12 +5,12 @@
 //! early if no sidecar responds.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
-use crds::names::ADMIN_PORT;
+use crds::{names::ADMIN_PORT, settings::MeshAccess};
 use futures::{StreamExt, stream};
 use kube::Client;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -18,7 +18,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::live;
 use crate::{
     index::{ConfigSyncState, Index, ObjectKey, SidecarReports, SidecarSyncStatus},
-    sidecars::{self, DesiredConfig, ReportedConfigState, SidecarReport},
+    inject::mesh::PodMesh,
+    sidecars::{
+        self, DesiredConfig, OLD_SIDECAR_PROBLEM, ReportedConfigState, SidecarMesh, SidecarProblem,
+        SidecarReport,
+    },
 };
 
 /// Maximum concurrent requests to the sidecars of one policy.
@@ -37,6 +41,27 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(120);
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between polls of all sidecars, including those that are up to date.
 const FULL_POLL_INTERVAL: Duration = Duration::from_secs(300);
+/// Replaces [`FULL_POLL_INTERVAL`] for meshed pods, whose reports cover about a minute of traffic.
+const MESH_POLL_INTERVAL: Duration = Duration::from_secs(50);
+
+/// A sidecar's status and, if its pod is meshed and it reported that too, the state of its mesh.
+type PollResult = (SidecarReport, Option<SidecarMesh>);
+
+/// The meshed pods of a policy, and the rules that their reports are compared with.
+struct MeshedPods {
+    uids: HashSet<String>,
+    access: MeshAccess,
+}
+
+impl MeshedPods {
+    fn new(policy: &ObjectKey, index: &Index) -> Self {
+        let by_policy = index.pods_by_policy(&policy.namespace);
+        let pods = by_policy.injected_pods(&policy.name);
+        let meshed = pods.filter(|pod| PodMesh::from_annotations(&pod.annotations).capture.is_some());
+        let access = || Some(index.policy(policy)?.policy.as_ref().ok()?.spec.mesh.as_ref()?.access.clone());
+        Self { uids: meshed.map(|pod| pod.uid.clone()).collect(), access: access().unwrap_or_default() }
+    }
+}
 
 /// Polls the admin port of sidecars for their status.
 pub(super) struct StatusPoller {
@@ -73,14 +98,16 @@ impl StatusPoller {
         }
 
         let previous = previous.as_deref().filter(|previous| previous.desired == desired);
-        let recent = previous.filter(|previous| previous.last_full_poll.elapsed() < FULL_POLL_INTERVAL);
+        let meshed = MeshedPods::new(policy, index);
+        let interval = if meshed.uids.is_empty() { FULL_POLL_INTERVAL } else { MESH_POLL_INTERVAL };
+        let recent = previous.filter(|previous| previous.last_full_poll.elapsed() < interval);
         let is_confirmed = |uid: &String| {
             let status = recent.and_then(|recent| recent.by_pod.get(uid));
             status.is_some_and(|status| status.state == ConfigSyncState::Current)
         };
         let targets = pods.iter().map(|(_, uid)| uid).filter(|uid| !is_confirmed(uid));
         let targets = targets.filter_map(|uid| Some((uid.clone(), *addresses.get(uid)?)));
-        let mut reports = self.fetch_reports(targets.collect()).await;
+        let mut reports = self.fetch_reports(targets.collect(), &meshed).await;
 
         let now = Instant::now();
         let by_pod: HashMap<String, SidecarSyncStatus> = pods
@@ -91,7 +118,10 @@ impl StatusPoller {
                 if let Some(last_status) = last_status.filter(|_| is_confirmed(&uid)) {
                     return (uid, SidecarSyncStatus { pod, address, ..last_status.clone() });
                 }
-                let report = reports.remove(&uid);
+                let (report, mesh) = reports.remove(&uid).unzip();
+                let mesh = mesh.flatten();
+                let old_sidecar = (mesh == Some(SidecarMesh::Unsupported))
+                    .then(|| SidecarProblem { text: OLD_SIDECAR_PROBLEM.to_owned(), lacks_identity: false });
                 let has_responded = report.is_some();
                 let (state, since) = next_sync_state(report.as_ref(), &desired, last_status, now);
                 // If the sidecar is unresponsive or outdated, look up its IP again next time. After a node
@@ -102,7 +132,8 @@ impl StatusPoller {
                     SidecarSyncStatus {
                         pod,
                         state,
-                        problem: report.and_then(|report| report.problem()),
+                        problem: report.and_then(|report| report.problem()).or(old_sidecar),
+                        mesh,
                         address,
                         state_since: since,
                     },
@@ -112,7 +143,7 @@ impl StatusPoller {
         let is_pending = by_pod.values().any(|status| status.state == ConfigSyncState::Pending);
         let settled = !is_pending || previous.is_some_and(|previous| previous.propagation_complete);
         let last_full_poll = recent.map_or(now, |recent| recent.last_full_poll);
-        let next = next_poll_delay(by_pod.values(), now, last_full_poll);
+        let next = next_poll_delay(by_pod.values(), now, last_full_poll, interval);
         index.record_reports(
             policy,
             Some(SidecarReports { desired, by_pod, propagation_complete: settled, last_full_poll }),
@@ -121,14 +152,18 @@ impl StatusPoller {
     }
 
     /// Fetches the reports of these sidecars, keyed by pod UID. Sidecars that do not respond are omitted.
-    async fn fetch_reports(&self, targets: Vec<(String, IpAddr)>) -> HashMap<String, SidecarReport> {
+    async fn fetch_reports(
+        &self,
+        targets: Vec<(String, IpAddr)>,
+        meshed: &MeshedPods,
+    ) -> HashMap<String, PollResult> {
         let deadline = Instant::now() + POLL_TIMEOUT;
         let port = self.port;
         let mut requests = stream::iter(targets)
             .map(|(uid, address)| async move {
-                let report =
-                    timeout(RESPONSE_TIMEOUT, sidecars::query_direct(SocketAddr::new(address, port))).await;
-                (uid, report.ok().and_then(Result::ok))
+                let access = meshed.uids.contains(&uid).then_some(&meshed.access);
+                let result = poll_sidecar(SocketAddr::new(address, port), access).await;
+                (uid, result)
             })
             .buffer_unordered(MAX_CONCURRENT_REQUESTS);
         let mut reports = HashMap::new();
@@ -144,6 +179,15 @@ impl StatusPoller {
         }
         reports
     }
+}
+
+/// Polls one sidecar. `access` is set if its pod is meshed.
+async fn poll_sidecar(address: SocketAddr, access: Option<&MeshAccess>) -> Option<PollResult> {
+    let report = timeout(RESPONSE_TIMEOUT, sidecars::query_direct(address)).await.ok()?.ok()?;
+    let Some(access) = access.filter(|_| !report.is_starting()) else { return Some((report, None)) };
+    let mesh =
+        timeout(RESPONSE_TIMEOUT, sidecars::query_mesh_direct(address)).await.ok().and_then(Result::ok);
+    Some((report, mesh.map(|mesh| SidecarMesh::new(mesh.as_ref(), access))))
 }
 
 /// Returns a sidecar's new state and the time from which its propagation timeout is measured.
@@ -181,14 +225,13 @@ fn next_poll_delay<'a>(
     statuses: impl Iterator<Item = &'a SidecarSyncStatus>,
     now: Instant,
     last_full_poll: Instant,
+    interval: Duration,
 ) -> Duration {
-    let remaining = FULL_POLL_INTERVAL.saturating_sub(now.duration_since(last_full_poll));
-    let until_full_poll = remaining + FULL_POLL_INTERVAL.mul_f64(fastrand::f64() / 5.0);
+    let remaining = interval.saturating_sub(now.duration_since(last_full_poll));
+    let until_full_poll = remaining + interval.mul_f64(fastrand::f64() / 5.0);
     let not_current = statuses.filter(|statuses| statuses.state != ConfigSyncState::Current);
     match not_current.map(|statuses| now.duration_since(statuses.state_since)).min() {
-        Some(waited) => {
-            waited.clamp(MIN_POLL_INTERVAL, FULL_POLL_INTERVAL).min(until_full_poll.max(MIN_POLL_INTERVAL))
-        }
+        Some(waited) => waited.clamp(MIN_POLL_INTERVAL, interval).min(until_full_poll.max(MIN_POLL_INTERVAL)),
         None => until_full_poll,
     }
 }

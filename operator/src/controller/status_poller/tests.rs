@@ -35,6 +35,7 @@ fn apply_config(index: &Index, versions: &[&str]) -> DesiredConfig {
         digest: Default::default(),
         identity_bundle_digest: None,
         config_hashes: desired.hashes.clone(),
+        mesh: None,
     };
     index.owned_objects(OwnedKind::ConfigMap).set(ObjectKey::new("a", "sidecar-data"), Some(info));
     desired
@@ -54,6 +55,7 @@ fn index_with_pods(hosts: &[u8]) -> (Index, ObjectKey) {
             pod: pod.clone(),
             state: ConfigSyncState::Pending,
             problem: None,
+            mesh: None,
             address,
             state_since: Instant::now(),
         };
@@ -116,6 +118,30 @@ async fn polls_status_and_legacy_metrics_endpoints() {
 }
 
 #[tokio::test]
+async fn polls_mesh_report_of_meshed_pods() {
+    let (index, policy) = index_with_pods(&[1, 2]);
+    for pod in ["1", "2"] {
+        let annotations =
+            [("sidecar.io/injected-policy", "data"), ("sidecar.io/mesh", r#"{"capture":"Filtered"}"#)];
+        testing::add_pod(&index, "a", pod, &annotations);
+    }
+    let status = json!({"hash": apply_config(&index, &["new"]).hashes.first()}).to_string();
+    let old = Router::new().route("/status", get(async move || status));
+    let [first, second] = two_listeners().await;
+    let port = serve_at(first, old.clone().route("/mesh", get(async || r#"{"mode":"Strict"}"#)));
+    serve_at(second, old);
+
+    let next = StatusPoller { client: client(), port }.poll(&policy, &index).await.unwrap();
+    assert!(next.unwrap() <= Duration::from_secs(60), "a report covers only a minute");
+    let reports = index.sidecar_reports.get(&policy).unwrap();
+    let [new, old] = ["1", "2"].map(|pod| &reports.by_pod[pod]);
+    let summary = sidecars::MeshSummary { mode: crds::settings::MeshMode::Strict, plaintext: Vec::new() };
+    assert_eq!((&new.mesh, &new.problem), (&Some(SidecarMesh::Active(summary)), &None));
+    assert_eq!(old.mesh, Some(SidecarMesh::Unsupported));
+    assert_eq!(old.problem.as_ref().unwrap().text, OLD_SIDECAR_PROBLEM);
+}
+
+#[tokio::test]
 async fn polls_starting_sidecar_again() {
     let (index, policy) = index_with_pods(&[1]);
     let hash = apply_config(&index, &["new"]).hashes.pop_first().unwrap();
@@ -170,6 +196,7 @@ async fn pending_ends_at_propagation_timeout() {
         pod: "a".to_owned(),
         state,
         problem: None,
+        mesh: None,
         address: None,
         state_since: Instant::now(),
     };
@@ -199,11 +226,14 @@ async fn poll_backoff_grows_for_unresponsive_sidecar() {
         pod: "a".to_owned(),
         state,
         problem: None,
+        mesh: None,
         address: None,
         state_since: start,
     };
     let statuses = [sync_status(ConfigSyncState::Current), sync_status(ConfigSyncState::Unresponsive)];
-    let after = |seconds: u64| next_poll_delay(statuses.iter(), start + Duration::from_secs(seconds), start);
+    let after = |seconds: u64| {
+        next_poll_delay(statuses.iter(), start + Duration::from_secs(seconds), start, FULL_POLL_INTERVAL)
+    };
     assert_eq!([after(1), after(40)], [MIN_POLL_INTERVAL, Duration::from_secs(40)]);
     assert!(after(290) <= FULL_POLL_INTERVAL.mul_f64(0.3), "a full poll is due by then");
 }

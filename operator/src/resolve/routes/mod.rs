@@ -11,11 +11,13 @@ mod sites;
 #[cfg(test)]
 mod tests;
 
+use std::{collections::HashMap, sync::Arc};
+
 use crds::{
-    config::{self, HttpListener, HttpRoute, MirrorRef, ShadowedMatchDetector, Transport},
+    config::{self, HttpListener, HttpRoute, MirrorRef, ShadowedMatchDetector, Site, Transport},
     policy::{
-        BackendReference, CapturedNames, HttpListenerSpec, ServicePort, ServiceReference, routed_service,
-        service_for_mirror_ref,
+        BackendReference, CapturedNames, HttpListenerSpec, ServicePort, ServiceReference, SiteSpec,
+        routed_service, service_for_mirror_ref,
     },
 };
 
@@ -87,11 +89,27 @@ pub(super) struct RouteResolutionState {
     reports: Vec<(ParentRef, RouteReport)>,
     /// How many bytes of the [`MAX_ROUTES_BYTES`] budget are left for further routes.
     remaining_route_budget_bytes: usize,
+    /// The routes of each namespace that was searched, by Service. A mesh looks up every Service.
+    routes_by_namespace: HashMap<String, HashMap<ObjectKey, Vec<Arc<RouteInfo>>>>,
+}
+
+/// The parts of an HTTP listener or a mesh port that attached routes change.
+pub(super) struct RouteTarget<'t> {
+    pub(super) name: &'t str,
+    /// The site whose settings are inherited by the sites that routes add.
+    pub(super) first_site: Option<&'t SiteSpec>,
+    pub(super) has_inline_routes: bool,
+    pub(super) sites: &'t mut Vec<Site>,
+    pub(super) routes: &'t mut Vec<HttpRoute>,
 }
 
 impl RouteResolutionState {
     pub(super) fn new() -> Self {
-        Self { reports: Vec::new(), remaining_route_budget_bytes: MAX_ROUTES_BYTES }
+        Self {
+            reports: Vec::new(),
+            remaining_route_budget_bytes: MAX_ROUTES_BYTES,
+            routes_by_namespace: HashMap::new(),
+        }
     }
 
     pub(super) fn into_reports(self) -> Vec<(ParentRef, RouteReport)> {
@@ -119,23 +137,17 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
             let namespace = service.namespace.as_deref().unwrap_or(self.resolver.namespace);
             (ObjectKey::new(namespace, &service.name), listener.port.unwrap_or_default())
         });
-        if let Some((service, port)) = &captured {
-            let captured =
-                CapturedServicePort { service, port: *port, info: self.resolver.index.services.get(service) };
-            let mut has_routes = false;
-            for namespace in self.route_namespaces(service) {
-                let routes = self.eligible_routes(&namespace, &captured, !spec.routes.is_empty());
-                has_routes |= !routes.is_empty();
-                if self.add_rules(routes, spec, &captured, listener) {
-                    break;
-                }
-            }
-            if has_routes {
-                if listener.routes.is_empty() {
-                    add_catch_all_500_rule(spec, service, listener);
-                }
-                return;
-            }
+        let mut target = RouteTarget {
+            name: &spec.name,
+            first_site: spec.sites.first(),
+            has_inline_routes: !spec.routes.is_empty(),
+            sites: &mut listener.sites,
+            routes: &mut listener.routes,
+        };
+        if let Some((service, port)) = &captured
+            && self.add_attached_routes(service, *port, &mut target)
+        {
+            return;
         }
         let mut first_matches = ShadowedMatchDetector::default();
         for route in &listener.routes {
@@ -145,6 +157,45 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
         self.add_service_sites(spec, captured, listener);
     }
 
+    /// Adds the rules of the Gateway API routes attached to a Service port. Returns `false` if there are none.
+    pub(super) fn add_attached_routes(
+        &mut self,
+        service: &ObjectKey,
+        port: u16,
+        target: &mut RouteTarget<'_>,
+    ) -> bool {
+        let captured = CapturedServicePort { service, port, info: self.resolver.index.services.get(service) };
+        let mut has_routes = false;
+        for namespace in self.route_namespaces(service) {
+            let routes = self.eligible_routes(&namespace, &captured, target.has_inline_routes);
+            has_routes |= !routes.is_empty();
+            if self.add_rules(routes, &captured, target) {
+                break;
+            }
+        }
+        if has_routes && target.routes.is_empty() {
+            add_catch_all_500_rule(service, target);
+        }
+        has_routes
+    }
+
+    /// Rejects the Gateway API routes attached to a mesh port whose `appProtocol` is not HTTP.
+    pub(super) fn reject_opaque_port_routes(&mut self, service: &ObjectKey, port: u16) {
+        let captured = CapturedServicePort { service, port, info: self.resolver.index.services.get(service) };
+        for namespace in self.route_namespaces(service) {
+            let routes = self.attached_routes(&namespace, &captured);
+            let message = format!("the appProtocol of port {port} of Service {service} is not HTTP");
+            self.reject_routes(routes, &RouteError::new(NO_MATCHING_PARENT, message));
+        }
+    }
+
+    /// Returns the routes in `namespace` that name `service` as a parent.
+    fn routes_for_service(&mut self, namespace: &str, service: &ObjectKey) -> Vec<Arc<RouteInfo>> {
+        let index = self.resolver.index;
+        let entry = self.state.routes_by_namespace.entry(namespace.to_owned());
+        entry.or_insert_with(|| index.routes_by_service(namespace)).get(service).cloned().unwrap_or_default()
+    }
+
     /// Rejects the Gateway API routes attached to a Service that is served by a TCP or UDP listener, since
     /// routes require an HTTP listener.
     pub(super) fn reject_non_http_routes(&mut self, names: &CapturedNames) {
@@ -152,7 +203,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
         let service =
             ObjectKey::new(service.namespace.as_deref().unwrap_or(self.resolver.namespace), &service.name);
         for namespace in self.route_namespaces(&service) {
-            for route in self.resolver.index.routes_in(&namespace) {
+            for route in self.routes_for_service(&namespace, &service) {
                 let parents = route
                     .parents
                     .iter()
@@ -203,7 +254,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
     /// Returns the routes in a namespace that attach to this port, unordered.
     fn attached_routes(&mut self, namespace: &str, captured: &CapturedServicePort<'_>) -> Vec<AttachedRoute> {
         let mut routes = Vec::new();
-        for route in self.resolver.index.routes_in(namespace) {
+        for route in self.routes_for_service(namespace, captured.service) {
             let mut parents = Vec::new();
             for parent in &route.parents {
                 if parent.service_key(namespace).as_ref() != Some(captured.service) {
@@ -228,12 +279,12 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
     fn add_rules(
         &mut self,
         routes: Vec<AttachedRoute>,
-        spec: &HttpListenerSpec,
         CapturedServicePort { service, port, .. }: &CapturedServicePort<'_>,
-        listener: &mut HttpListener,
+        listener: &mut RouteTarget<'_>,
     ) -> bool {
         let captured = Some(((*service).clone(), *port));
-        let mut sites = SiteSetBuilder::new(spec, captured, std::mem::take(&mut listener.sites));
+        let mut sites =
+            SiteSetBuilder::new(listener.name, listener.first_site, captured, std::mem::take(listener.sites));
         let mut first_matches = ShadowedMatchDetector::default();
         let mut any_accepted = false;
         for AttachedRoute { route, parents } in routes {
@@ -261,7 +312,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
             }
             self.report_route(report, parents);
         }
-        listener.sites = sites.into_sites();
+        *listener.sites = sites.into_sites();
         any_accepted
     }
 
@@ -417,7 +468,12 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
         {
             return;
         }
-        let mut sites = SiteSetBuilder::new(spec, captured, std::mem::take(&mut listener.sites));
+        let mut sites = SiteSetBuilder::new(
+            &spec.name,
+            spec.sites.first(),
+            captured,
+            std::mem::take(&mut listener.sites),
+        );
         sites.uses_policy_site_failover = true;
         for route in &mut listener.routes {
             let mut refs = Vec::new();
@@ -536,12 +592,13 @@ struct InvalidBackend {
 
 /// Adds a catch-all rule that returns 500, for a Service whose routes have no usable rule. Otherwise,
 /// requests would go to the Service.
-fn add_catch_all_500_rule(spec: &HttpListenerSpec, service: &ObjectKey, listener: &mut HttpListener) {
-    let mut sites = SiteSetBuilder::new(spec, None, std::mem::take(&mut listener.sites));
+fn add_catch_all_500_rule(service: &ObjectKey, listener: &mut RouteTarget<'_>) {
+    let mut sites =
+        SiteSetBuilder::new(listener.name, listener.first_site, None, std::mem::take(listener.sites));
     let message = "its routes have no usable rule: see their status".to_owned();
     let site = sites.add_placeholder("(none)", &format!("Service {service}"), message);
     listener.routes.push(catch_all_rule("none".to_owned(), vec![weighted_ref(site, 1)]));
-    listener.sites = sites.into_sites();
+    *listener.sites = sites.into_sites();
 }
 
 /// Returns a warning for each match of `rule` that is unreachable because an earlier rule has an identical

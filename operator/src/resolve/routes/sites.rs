@@ -3,7 +3,7 @@
 
 use crds::{
     config::{BackendProtocol, BackendSource, Site, UnresolvedBackend},
-    policy::{BackendReference, HttpListenerSpec, SiteSpec},
+    policy::{BackendReference, SiteSpec},
 };
 
 use crate::{
@@ -31,13 +31,14 @@ pub(super) struct SiteSetBuilder<'a> {
 
 impl<'a> SiteSetBuilder<'a> {
     pub(super) fn new(
-        spec: &'a HttpListenerSpec,
+        listener: &'a str,
+        first_site: Option<&'a SiteSpec>,
         captured: Option<(ObjectKey, u16)>,
         policy_sites: Vec<Site>,
     ) -> Self {
         Self {
-            listener: &spec.name,
-            first_site: spec.sites.first(),
+            listener,
+            first_site,
             captured_service: captured,
             policy_sites,
             routed_sites: Vec::new(),

@@ -218,6 +218,7 @@ fn removes_stale_role_binding_before_role() {
             digest: Default::default(),
             identity_bundle_digest: None,
             config_hashes: Default::default(),
+            mesh: None,
         })
     };
     for kind in [OwnedKind::Role, OwnedKind::RoleBinding] {
@@ -245,6 +246,7 @@ fn rejected_policy_changes_nothing() {
             digest: Default::default(),
             identity_bundle_digest: None,
             config_hashes: Default::default(),
+            mesh: None,
         }),
     );
     let unreadable = PolicyInfo { policy: Err("missing field `port`".to_owned()), ..(*valid).clone() };

@@ -1,0 +1,9 @@
+//! Computes the conditions of a policy's mesh, from pod annotations and the sidecars' reports.
+
+mod accounts;
+mod mutual_tls;
+#[cfg(test)]
+mod tests;
+
+pub(super) use accounts::unused_accounts_condition;
+pub(super) use mutual_tls::{NO_PODS_REASON, report_mutual_tls};

@@ -1,0 +1,301 @@
+//! Computes the MutualTLS condition. It is True only if the mode is Strict, every pod has the filter that the
+//! policy describes, and every sidecar confirms that mode and has seen no plaintext.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crds::{
+    mesh::MeshCapture,
+    names::{self, annotations},
+    policy::{MeshSpec, SidecarPolicySpec},
+    settings::MeshMode,
+};
+
+use crate::{
+    controller::conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, PENDING_REASON, pluralize},
+    index::{ConfigSyncState, Index, ObjectKey, PodInfo},
+    inject::{
+        captured::BypassedHostname,
+        mesh::{PodMesh, desired_capture},
+    },
+    sidecars::{OLD_SIDECAR_PROBLEM, SidecarMesh},
+};
+
+/// Reason of the condition while no pod uses the mesh.
+pub(in crate::controller) const NO_PODS_REASON: &str = "NoPods";
+const PLAINTEXT_SEEN_REASON: &str = "PlaintextSeen";
+const HOSTS_FILE_REASON: &str = "HostsFile";
+
+/// Maximum number of calls that one list in a message names.
+const MAX_LISTED_CALLS: usize = 20;
+
+/// A pod that uses the policy's mesh, or would use it after a restart.
+struct MeshPod {
+    info: Arc<PodInfo>,
+    mesh: PodMesh,
+    /// Whether a new pod would get the filter.
+    expects_filter: bool,
+    sync_state: ConfigSyncState,
+    report: Option<SidecarMesh>,
+}
+
+/// Sets the MutualTLS condition, and the Enforced condition if callers can bypass a Strict mesh. Ready is not
+/// affected.
+pub(in crate::controller) fn report_mutual_tls(
+    updates: &mut ConditionUpdates,
+    policy: &ObjectKey,
+    spec: &SidecarPolicySpec,
+    index: &Index,
+) {
+    let pods = collect_pods(policy, spec, index);
+    let Some(mesh) = &spec.mesh else {
+        updates.mutual_tls = removed_mesh_condition(&pods);
+        return;
+    };
+    if updates.accepted.status == ConditionStatus::False {
+        let message = "not evaluated: see Accepted";
+        updates.mutual_tls = Some(ConditionUpdate::new(ConditionStatus::Unknown, "NotAccepted", message));
+        return;
+    }
+    let update = match mesh.access.mode {
+        MeshMode::Permissive => permissive_condition(&pods),
+        MeshMode::Strict => strict_condition(mesh, &pods),
+    };
+    let is_bypassable = update.status == ConditionStatus::False || update.reason == HOSTS_FILE_REASON;
+    let is_worse = updates.enforced.as_ref().is_none_or(|enforced| {
+        enforced.status == ConditionStatus::Unknown && update.status == ConditionStatus::False
+    });
+    if mesh.access.mode == MeshMode::Strict && is_bypassable && is_worse {
+        let message = "calls can bypass the mesh's mutual TLS and its allow rules: see MutualTLS";
+        updates.enforced = Some(ConditionUpdate::new(update.status, update.reason, message));
+    }
+    updates.mutual_tls = Some(update);
+}
+
+/// Returns the pods whose mesh `policy` defines, sorted by name. This includes pods that merge it with other
+/// policies.
+fn collect_pods(policy: &ObjectKey, spec: &SidecarPolicySpec, index: &Index) -> Vec<MeshPod> {
+    let by_policy = index.pods_by_policy(&policy.namespace);
+    let mut pods = BTreeMap::new();
+    let mut add = |key: &ObjectKey, spec: &SidecarPolicySpec| {
+        if index.effective_mesh(key, spec).is_none_or(|mesh| mesh.policy != policy.name) {
+            return;
+        }
+        let desired = index.desired_config(key);
+        let reports =
+            index.sidecar_reports.get(key).filter(|reports| Some(&reports.desired) == desired.as_ref());
+        let injected = by_policy.injected_pods(&key.name).filter(|pod| !pod.terminating);
+        for info in injected.chain(by_policy.matched_pods(&key.name)) {
+            let status = reports.as_ref().and_then(|reports| reports.by_pod.get(&info.uid));
+            let pod = MeshPod {
+                info: Arc::clone(info),
+                mesh: PodMesh::from_annotations(&info.annotations),
+                expects_filter: desired_capture(spec) == Some(MeshCapture::Filtered),
+                sync_state: status.map_or(ConfigSyncState::Pending, |status| status.state.clone()),
+                report: status.and_then(|status| status.mesh.clone()),
+            };
+            // A pod can match one combination and run another, which has its report.
+            if status.is_some() || !pods.contains_key(&info.name) {
+                pods.insert(info.name.clone(), pod);
+            }
+        }
+    };
+    add(policy, spec);
+    for name in by_policy.combined_policy_names() {
+        let key = ObjectKey::new(&policy.namespace, name);
+        if names::is_part_of_combined_policy(&policy.name, name)
+            && let Some(info) = index.policy(&key)
+            && let Ok(combined) = &info.policy
+        {
+            add(&key, &combined.spec);
+        }
+    }
+    pods.into_values().collect()
+}
+
+fn removed_mesh_condition(pods: &[MeshPod]) -> Option<ConditionUpdate> {
+    let (count, pod) = find_pods(pods, |pod| pod.mesh.capture.is_some())?;
+    let mut message = format!(
+        "the mesh was removed, but {} still meshed, in Permissive mode and without rules: restart them, for \
+         example pod {}",
+        pluralize(count, "pod is", "pods are"),
+        pod.info.name
+    );
+    if let Some((count, pod)) = find_pods(pods, MeshPod::has_filter) {
+        message = format!(
+            "{message}. Until then, {} the calls of new pods, for example pod {}",
+            pluralize(count, "pod resets", "pods reset"),
+            pod.info.name
+        );
+    }
+    Some(ConditionUpdate::new(ConditionStatus::False, "MeshRemoved", message))
+}
+
+fn permissive_condition(pods: &[MeshPod]) -> ConditionUpdate {
+    let mode = "the mode is Permissive: calls use mutual TLS where they can, and plaintext is accepted";
+    let details = [describe_old_sidecars(pods), describe_unmeshed_pods(pods), describe_plaintext(pods)];
+    let sentences = [Some(mode.to_owned())].into_iter().chain(details).chain([describe_bypasses(pods)]);
+    ConditionUpdate::new(
+        ConditionStatus::False,
+        "Permissive",
+        sentences.flatten().collect::<Vec<_>>().join(". "),
+    )
+}
+
+fn strict_condition(mesh: &MeshSpec, pods: &[MeshPod]) -> ConditionUpdate {
+    use ConditionStatus::{False, True, Unknown};
+    if pods.is_empty() {
+        return ConditionUpdate::new(Unknown, NO_PODS_REASON, "no pod uses the mesh");
+    }
+    let findings = [
+        (False, "SidecarTooOld", describe_old_sidecars(pods)),
+        (False, "PodsNotMeshed", describe_unmeshed_pods(pods)),
+        (False, "FilterOutdated", describe_outdated_filters(mesh, pods)),
+        (False, PLAINTEXT_SEEN_REASON, describe_plaintext(pods)),
+        (Unknown, HOSTS_FILE_REASON, describe_hosts_file(pods)),
+        (Unknown, HOSTS_FILE_REASON, describe_bypasses(pods)),
+        (Unknown, "Unreachable", describe_unreachable(pods)),
+        (Unknown, PENDING_REASON, describe_unconfirmed(pods)),
+    ];
+    let findings: Vec<_> =
+        findings.into_iter().filter_map(|(status, reason, text)| Some((status, reason, text?))).collect();
+    if let Some((status, reason, _)) = findings.first() {
+        let sentences: Vec<&str> = findings.iter().map(|(_, _, text)| text.as_str()).collect();
+        return ConditionUpdate::new(*status, reason, sentences.join(". "));
+    }
+    let mut message = "every pod of the mesh requires mutual TLS for TCP".to_owned();
+    let open = mesh.access.open.iter().map(|rule| {
+        let ports: Vec<String> = rule.ports.iter().map(u16::to_string).collect();
+        let accounts = if rule.to.is_empty() { "all accounts".to_owned() } else { rule.to.join(", ") };
+        format!("{} of {accounts}", ports.join(", "))
+    });
+    for (label, items) in [("Open ports", &open.collect::<Vec<_>>()), ("Excluded Services", &mesh.exclude)] {
+        if !items.is_empty() {
+            message = format!("{message}. {label}: {}", items.join("; "));
+        }
+    }
+    ConditionUpdate::new(True, "Strict", message)
+}
+
+impl MeshPod {
+    fn has_filter(&self) -> bool {
+        self.mesh.capture == Some(MeshCapture::Filtered)
+    }
+
+    fn is_unreachable(&self) -> bool {
+        let has_no_report = self.sync_state == ConfigSyncState::Current && self.report.is_none();
+        self.mesh.capture.is_some() && (has_no_report || self.sync_state == ConfigSyncState::Unresponsive)
+    }
+}
+
+/// Returns the number of pods that satisfy `predicate`, and the first of them.
+fn find_pods(pods: &[MeshPod], predicate: impl Fn(&MeshPod) -> bool) -> Option<(usize, &MeshPod)> {
+    let mut matching = pods.iter().filter(|pod| predicate(pod));
+    let first = matching.next()?;
+    Some((1 + matching.count(), first))
+}
+
+fn describe_old_sidecars(pods: &[MeshPod]) -> Option<String> {
+    let (count, pod) = find_pods(pods, |pod| pod.report == Some(SidecarMesh::Unsupported))?;
+    let count = pluralize(count, "sidecar ignores", "sidecars ignore");
+    Some(format!("{count} the mesh; in pod {}, {OLD_SIDECAR_PROBLEM}", pod.info.name))
+}
+
+fn describe_unmeshed_pods(pods: &[MeshPod]) -> Option<String> {
+    let (count, pod) = find_pods(pods, |pod| pod.mesh.capture.is_none())?;
+    let cause = pod.mesh.why.as_deref().unwrap_or("it is older than the mesh or its opt-in: restart it");
+    Some(format!("{} not meshed; pod {}: {cause}", pluralize(count, "pod is", "pods are"), pod.info.name))
+}
+
+fn describe_outdated_filters(mesh: &MeshSpec, pods: &[MeshPod]) -> Option<String> {
+    let (count, pod) = find_pods(pods, |pod| match pod.mesh.capture {
+        None => false,
+        Some(MeshCapture::Filtered) => {
+            pod.mesh.open != mesh.access.open_ports(pod.info.service_account().unwrap_or_default())
+        }
+        Some(_) => pod.expects_filter,
+    })?;
+    Some(format!(
+        "{} no filter for plaintext, or one with other open ports: restart them, for example pod {}",
+        pluralize(count, "pod has", "pods have"),
+        pod.info.name
+    ))
+}
+
+fn describe_hosts_file(pods: &[MeshPod]) -> Option<String> {
+    let (count, _) =
+        find_pods(pods, |pod| pod.mesh.capture.is_some() && !pod.has_filter() && !pod.expects_filter)?;
+    Some(format!(
+        "{} plaintext from any caller, which bypasses allow: set capture to Redirect, or review the output of \
+         `kubectl sidecar check --network-policy`",
+        pluralize(count, "pod accepts", "pods accept")
+    ))
+}
+
+fn describe_unreachable(pods: &[MeshPod]) -> Option<String> {
+    let (count, pod) = find_pods(pods, MeshPod::is_unreachable)?;
+    Some(format!(
+        "{} no report of their traffic to the operator, for example pod {}: allow it to reach port 15470, and turn \
+         off injection.localMetrics",
+        pluralize(count, "sidecar serves", "sidecars serve"),
+        pod.info.name
+    ))
+}
+
+fn describe_unconfirmed(pods: &[MeshPod]) -> Option<String> {
+    let (count, _) = find_pods(pods, |pod| match &pod.report {
+        Some(SidecarMesh::Active(summary)) => {
+            summary.mode != MeshMode::Strict || pod.sync_state != ConfigSyncState::Current
+        }
+        Some(SidecarMesh::Unsupported) => false,
+        None => pod.mesh.capture.is_some() && !pod.is_unreachable(),
+    })?;
+    Some(format!("{} not yet confirmed the configuration", pluralize(count, "sidecar has", "sidecars have")))
+}
+
+fn describe_plaintext(pods: &[MeshPod]) -> Option<String> {
+    let calls = list_calls(pods, |pod| match &pod.report {
+        Some(SidecarMesh::Active(summary)) => summary.plaintext.clone(),
+        _ => Vec::new(),
+    })?;
+    Some(format!("recent plaintext traffic (see `kubectl sidecar edges`): {calls}"))
+}
+
+/// Lists the names that pods with a hosts file cannot capture, whether or not they call them.
+fn describe_bypasses(pods: &[MeshPod]) -> Option<String> {
+    let calls = list_calls(pods, |pod| {
+        let text = pod.info.annotations.get(annotations::NOT_INTERCEPTED_HOSTS);
+        let text = text.filter(|_| pod.mesh.capture == Some(MeshCapture::HostsFile));
+        let skipped = text.into_iter().flat_map(|text| BypassedHostname::parse_list(text));
+        let names = skipped.map(|skipped| format!("{} ({})", skipped.name, skipped.reason.as_str()));
+        names.chain(pod.mesh.truncated.then(|| "further Services".to_owned())).collect()
+    })?;
+    Some(format!(
+        "calls to headless Services, to IP addresses and to these names bypass the sidecar (see `kubectl sidecar \
+         check`): {calls}"
+    ))
+}
+
+/// Lists each distinct call with the pods that have it. Returns `None` if there are no calls.
+fn list_calls(pods: &[MeshPod], calls: impl Fn(&MeshPod) -> Vec<String>) -> Option<String> {
+    let mut pods_by_call: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+    for pod in pods {
+        for call in calls(pod) {
+            pods_by_call.entry(call).or_default().insert(&pod.info.name);
+        }
+    }
+    let describe = |(call, pods): (&String, &BTreeSet<&str>)| {
+        let first = pods.first().copied().unwrap_or_default();
+        match pods.len() {
+            ..=3 => format!("{call} in {}", Vec::from_iter(pods.iter().copied()).join(", ")),
+            count => format!("{call} in {first} and {} other pods", count - 1),
+        }
+    };
+    let mut items: Vec<String> = pods_by_call.iter().take(MAX_LISTED_CALLS).map(describe).collect();
+    if pods_by_call.len() > MAX_LISTED_CALLS {
+        items.push(format!("and {} more", pods_by_call.len() - MAX_LISTED_CALLS));
+    }
+    (!items.is_empty()).then(|| items.join("; "))
+}

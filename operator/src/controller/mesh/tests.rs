@@ -1,0 +1,398 @@
+//! Plans policies with a mesh, and checks their directory, permissions and conditions.
+
+use std::collections::BTreeMap;
+
+use crds::{
+    config::{BackendProtocol, Mesh, MeshProtocol, SidecarConfig},
+    mesh::MeshReport,
+    settings::MeshMode,
+};
+use k8s_openapi::api::core::v1::ConfigMap;
+use serde_json::{Value, json};
+
+use crate::{
+    controller::{
+        conditions::{ConditionStatus, ConditionUpdate},
+        objects::DesiredObject,
+        plan::{ReconcilePlan, plan},
+        reports::{self, PolicyReport},
+        route_status,
+        testing::*,
+    },
+    index::{ConfigSyncState, Index, ObjectKey, OwnedKind, OwnedObjectInfo, ServiceInfo, SidecarReports},
+    resolve::deleted::LastAppliedConfig,
+    sidecars::SidecarMesh,
+};
+
+const STRICT: &str = "{capture: Redirect, mesh: {mode: Strict, open: [{ports: [9090]}]}}";
+const FILTERED: &str = r#"{"capture":"Filtered","open":[9090]}"#;
+const HOSTS_FILE: &str = r#"{"capture":"HostsFile"}"#;
+
+fn key(name: &str) -> ObjectKey {
+    ObjectKey::new("shop", name)
+}
+
+fn service_spec(name: &str, ports: &Value) -> Value {
+    json!({"selector": {"app": name}, "clusterIPs": ["10.96.0.9"], "ports": ports})
+}
+
+fn add_web_service(index: &Index, namespace: &str, name: &str) {
+    add_service_with_spec(index, namespace, name, &service_spec(name, &json!([{"port": 80}])));
+}
+
+fn add_meshed_pod(index: &Index, name: &str, policy: &str, mesh: &str) {
+    let annotations = [
+        ("sidecar.io/injected-policy", policy),
+        ("sidecar.io/service-account", name),
+        ("sidecar.io/mesh", mesh),
+    ];
+    add_pod(index, "shop", name, &annotations);
+}
+
+/// Plans a policy and caches its ConfigMap, as applying it would.
+fn reconcile_with(index: &Index, name: &str, applied: Option<&LastAppliedConfig>) -> ReconcilePlan {
+    let plan = plan(&index.policy(&key(name)).unwrap(), index, &context(), applied);
+    if let Some(DesiredObject::ConfigMap(object)) = plan.objects_to_apply.first() {
+        let info = OwnedObjectInfo::from_config_map(ConfigMap::clone(object));
+        index.owned_objects(OwnedKind::ConfigMap).set(ObjectKey::from_object(&**object), info);
+    }
+    plan
+}
+
+fn reconcile(index: &Index, spec: &str) -> ReconcilePlan {
+    add_policy_with_spec(index, "shop", "mesh", spec);
+    reconcile_with(index, "mesh", None)
+}
+
+fn config(plan: &ReconcilePlan) -> SidecarConfig {
+    let Some(DesiredObject::ConfigMap(object)) = plan.objects_to_apply.first() else {
+        panic!("{:?}", plan.conditions.accepted)
+    };
+    serde_yaml::from_str(object.data.as_ref().unwrap().values().last().unwrap()).unwrap()
+}
+
+fn directory(plan: &ReconcilePlan) -> Mesh {
+    config(plan).mesh.unwrap()
+}
+
+fn service_names(plan: &ReconcilePlan) -> Vec<String> {
+    directory(plan).services.iter().map(|service| format!("{}/{}", service.namespace, service.name)).collect()
+}
+
+/// Records that the sidecar of the pod `web` runs the current configuration and serves this mesh report.
+fn record_report(index: &Index, policy: &str, report: Option<Value>) {
+    let desired = index.desired_config(&key(policy)).unwrap();
+    let mut reports = SidecarReports::from_states(desired, &[("web", ConfigSyncState::Current)], true);
+    let report: Option<MeshReport> = report.map(|report| serde_json::from_value(report).unwrap());
+    let access = serde_json::from_value(json!({"open": [{"ports": [9090]}]})).unwrap();
+    reports.by_pod.get_mut("web").unwrap().mesh = Some(SidecarMesh::new(report.as_ref(), &access));
+    index.record_reports(&key(policy), Some(reports));
+}
+
+fn bypassed_edge(port: u16) -> Value {
+    json!({
+        "direction": "Inbound", "peer": "10.0.0.7", "service": "", "port": port, "protocol": "Tcp", "transport": "Bypassed",
+    })
+}
+
+#[track_caller]
+fn assert_condition(update: Option<&ConditionUpdate>, status: ConditionStatus, reason: &str, text: &str) {
+    let update = update.unwrap();
+    assert_eq!((update.status, update.reason), (status, reason), "{}", update.message);
+    assert!(update.message.contains(text), "{}", update.message);
+}
+
+#[test]
+fn directory_lists_selected_services_in_order() {
+    let index = Index::default();
+    add_namespace(&index, "pay", "shop");
+    for (namespace, name) in
+        [("shop", "web"), ("shop", "cart"), ("shop", "legacy"), ("pay", "card"), ("ops", "x")]
+    {
+        add_web_service(&index, namespace, name);
+    }
+    add_service(&index, "shop", "no-selector", &[("", 80)]);
+    let plan = reconcile(&index, "{mesh: {namespaces: [pay], exclude: [legacy]}}");
+    assert_eq!(service_names(&plan), ["shop/cart", "shop/web", "pay/card"]);
+    assert!(config(&plan).identity.is_some());
+    assert_eq!(plan.conditions.ready.status, ConditionStatus::True);
+    let grants_slices = |object: &&DesiredObject| matches!(object, DesiredObject::Role(role) if format!("{:?}", role.rules).contains("endpointslices"));
+    let namespaces: Vec<String> =
+        plan.objects_to_apply.iter().filter(grants_slices).map(|role| role.key().namespace).collect();
+    assert_eq!(namespaces, ["shop", "pay"]);
+}
+
+#[test]
+fn ports_carry_protocol_and_affinity() {
+    let index = Index::default();
+    let ports = json!([
+        {"name": "a", "port": 80, "appProtocol": "http"}, {"name": "b", "port": 5432, "appProtocol": "postgresql"},
+        {"name": "c", "port": 81}, {"name": "d", "port": 53, "protocol": "UDP"},
+    ]);
+    let mut spec = service_spec("web", &ports);
+    spec["sessionAffinity"] = json!("ClientIP");
+    add_service_with_spec(&index, "shop", "web", &spec);
+    let mut ports = directory(&reconcile(&index, "{mesh: {}}")).services.remove(0).ports;
+    let protocols: Vec<_> = ports.iter().map(|port| (port.port, port.protocol)).collect();
+    assert_eq!(
+        protocols,
+        [(80, MeshProtocol::Http), (5432, MeshProtocol::Opaque), (81, MeshProtocol::Detect)]
+    );
+    let backend = ports[0].backends[0].service_mut().unwrap();
+    assert_eq!(backend.cluster_address, "10.96.0.9:80".parse().ok());
+    assert!(backend.session_affinity_timeout.is_some());
+}
+
+#[test]
+fn headless_service_lists_target_ports() {
+    let index = Index::default();
+    let ports = json!([{"name": "web", "port": 80, "targetPort": "http", "appProtocol": "http"}]);
+    add_service_with_spec(
+        &index,
+        "shop",
+        "db",
+        &json!({"selector": {"a": "b"}, "clusterIP": "None", "ports": ports}),
+    );
+    add_slice(&index, &key("db"), "db-1", &json!([{"name": "web", "port": 8080}]));
+    let service = directory(&reconcile(&index, "{mesh: {}}")).services.remove(0);
+    let ports: Vec<_> =
+        service.ports.iter().map(|port| (port.port, port.protocol, port.backends.len())).collect();
+    assert!(service.headless);
+    assert_eq!(ports, [(80, MeshProtocol::Http, 0), (8080, MeshProtocol::Http, 0)]);
+}
+
+#[test]
+fn routes_attach_to_ports_without_listener() {
+    let index = Index::default();
+    let ports = json!([
+        {"name": "a", "port": 80}, {"name": "b", "port": 81}, {"name": "c", "port": 82, "appProtocol": "tcp"},
+        {"name": "d", "port": 83},
+    ]);
+    add_service_with_spec(&index, "shop", "web", &service_spec("web", &ports));
+    add_web_service(&index, "shop", "next");
+    let route = |port: &str| {
+        format!(
+            "{{parentRefs: [{{group: '', kind: Service, name: web{port}}}], rules: [{{backendRefs: [{{name: next, port: 80}}]}}]}}"
+        )
+    };
+    add_http_route(&index, "shop", "all", &route(""));
+    add_route::<true>(&index, "shop", "grpc", &route(", port: 83"));
+    add_http_route(&index, "shop", "opaque", &route(", port: 82"));
+    let plan = reconcile(&index, "{mesh: {}, http: [{name: web, service: {name: web, port: 81}}]}");
+    let ports = directory(&plan).services.remove(1).ports;
+    let routed: Vec<_> =
+        ports.iter().map(|port| (port.protocol, port.routes.len(), port.sites.len())).collect();
+    let http = (MeshProtocol::Http, 1, 1);
+    assert_eq!(routed, [http, (MeshProtocol::Detect, 0, 0), (MeshProtocol::Opaque, 0, 0), http]);
+    assert_eq!(ports[3].sites[0].settings.protocol, Some(BackendProtocol::Http2));
+    assert_eq!(config(&plan).http[0].routes.len(), 1);
+
+    reconcile(&index, "{mesh: {}}");
+    let statuses = route_status::changed_statuses(&index, &context().settings, Default::default());
+    let accepted: BTreeMap<&str, &str> = statuses
+        .iter()
+        .map(|status| (status.route.key.name.as_str(), status.parents[0].conditions[0].reason.as_str()))
+        .collect();
+    assert_eq!(accepted, [("all", "Accepted"), ("grpc", "Accepted"), ("opaque", "NoMatchingParent")].into());
+}
+
+#[test]
+fn service_change_requeues_only_covering_mesh() {
+    let index = Index::default();
+    reconcile(&index, "{mesh: {namespaces: [pay]}}");
+    for (namespace, is_requeued) in [("shop", true), ("pay", true), ("other", false)] {
+        index.work_queue.take_now();
+        let change = index.services.set(ObjectKey::new(namespace, "new"), Some(ServiceInfo::default()));
+        index.on_services_changed(&Vec::from_iter(change));
+        assert_eq!(index.work_queue.take_now().policies.contains(&key("mesh")), is_requeued, "{namespace}");
+    }
+    add_namespace(&index, "pay", "shop");
+    assert!(index.work_queue.take_now().policies.contains(&key("mesh")));
+}
+
+#[test]
+fn oversized_directory_is_rejected_with_remedy() {
+    let index = Index::default();
+    (0..5000).for_each(|number| add_web_service(&index, "shop", &format!("service-{number}")));
+    let conditions = reconcile(&index, "{mesh: {}}").conditions;
+    assert_condition(
+        Some(&conditions.accepted),
+        ConditionStatus::False,
+        "TooLarge",
+        "the mesh has 5000 Services",
+    );
+    assert_condition(conditions.mutual_tls.as_ref(), ConditionStatus::Unknown, "NotAccepted", "");
+}
+
+#[test]
+fn unknown_references_are_reported() {
+    use ConditionStatus::{False, True, Unknown};
+    let index = Index::default();
+    add_namespace(&index, "pay", "");
+    add_meshed_pod(&index, "web", "mesh", HOSTS_FILE);
+    for (mesh, status, reason, text) in [
+        (
+            "{namespaces: [typo]}",
+            False,
+            "NamespaceNotFound",
+            "mesh.namespaces: Namespace typo does not exist",
+        ),
+        ("{namespaces: [pay]}", False, "RefNotPermitted", "does not export"),
+        ("{exclude: [typo]}", False, "ServiceNotFound", "mesh.exclude: Service shop/typo does not exist"),
+        ("{exclude: [pay/card]}", False, "ServiceNotFound", "not in a namespace of the mesh"),
+        (
+            "{allow: [{to: [wbe], from: [shop/web, 'pay/*']}]}",
+            Unknown,
+            "AccountNotInUse",
+            ": pay/*, shop/wbe.",
+        ),
+        ("{open: [{to: [wbe], ports: [80]}]}", Unknown, "AccountNotInUse", ": shop/wbe."),
+        ("{allow: [{to: ['*', web], from: ['shop/*']}]}", True, "Resolved", ""),
+    ] {
+        let conditions = reconcile(&index, &format!("{{mesh: {mesh}}}")).conditions;
+        assert_condition(Some(&conditions.resolved_refs), status, reason, text);
+        assert_eq!(conditions.ready.status == False, status == False, "{mesh}");
+    }
+}
+
+#[test]
+fn removed_mesh_stays_while_pods_run() {
+    let index = Index::default();
+    add_web_service(&index, "shop", "legacy");
+    add_meshed_pod(&index, "web", "mesh", FILTERED);
+    reconcile(&index, "{mesh: {mode: Strict, exclude: [legacy], allow: [{to: [web], from: []}]}}");
+    reconcile(&index, "{}");
+    add_web_service(&index, "shop", "later");
+    let plan = reconcile(&index, "{}");
+    assert_eq!(service_names(&plan), ["shop/later"]);
+    assert_eq!(directory(&plan).access, Default::default());
+    assert_condition(
+        plan.conditions.mutual_tls.as_ref(),
+        ConditionStatus::False,
+        "MeshRemoved",
+        "1 pod resets",
+    );
+
+    remove_pod(&index, "shop", "web");
+    let plan = reconcile(&index, "{}");
+    assert_eq!((config(&plan).mesh, plan.conditions.mutual_tls), (None, None));
+}
+
+#[test]
+fn deleted_policy_keeps_rules_in_combination() {
+    for (name, combines) in [("data+mesh", true), ("mesh+data", false)] {
+        let index = Index::default();
+        add_policy_with_spec(&index, "shop", "data", &format!("{{combine: {}}}", !combines));
+        add_policy_with_spec(
+            &index,
+            "shop",
+            "mesh",
+            &format!("{{combine: {combines}, mesh: {{mode: Strict}}}}"),
+        );
+        add_meshed_pod(&index, "web", name, HOSTS_FILE);
+        let config = config(&reconcile_with(&index, name, None));
+        index.policies.set(key("mesh"), None);
+        add_web_service(&index, "shop", "later");
+        let applied = LastAppliedConfig { config, provenance: Some(Default::default()) };
+        let plan = reconcile_with(&index, name, Some(&applied));
+        assert_eq!(directory(&plan).access.mode, MeshMode::Strict, "{name}");
+        assert_eq!(service_names(&plan), ["shop/later"], "{name}");
+    }
+}
+
+#[test]
+fn mutual_tls_needs_confirmation_from_sidecars() {
+    use ConditionStatus::{False, True, Unknown};
+    let index = Index::default();
+    let check = |status, reason, text| {
+        let conditions = reconcile(&index, STRICT).conditions;
+        assert_condition(conditions.mutual_tls.as_ref(), status, reason, text);
+        assert_eq!((conditions.ready.status, conditions.enforced.is_some()), (True, status == False));
+    };
+    check(Unknown, "NoPods", "");
+    add_meshed_pod(&index, "web", "mesh", FILTERED);
+    check(Unknown, "Pending", "1 sidecar has not yet confirmed");
+    for (report, status, reason, text) in [
+        (Some(json!({"mode": "Permissive"})), Unknown, "Pending", ""),
+        (None, False, "SidecarTooOld", "in pod web"),
+        (
+            Some(json!({"mode": "Strict", "edges": [bypassed_edge(80)]})),
+            False,
+            "PlaintextSeen",
+            "10.0.0.7 to port 80",
+        ),
+        (
+            Some(json!({"mode": "Strict", "edges": [bypassed_edge(9090)]})),
+            True,
+            "Strict",
+            "9090 of all accounts",
+        ),
+    ] {
+        record_report(&index, "mesh", report);
+        check(status, reason, text);
+    }
+    for (annotation, reason) in [
+        (r#"{"capture":"Filtered","open":[80,9090]}"#, "FilterOutdated"),
+        (r#"{"capture":"Redirect"}"#, "FilterOutdated"),
+        ("", "PodsNotMeshed"),
+    ] {
+        add_meshed_pod(&index, "old", "mesh", annotation);
+        check(False, reason, "pod old");
+    }
+    add_pod(&index, "shop", "old", &[]);
+    check(False, "PodsNotMeshed", "pod old");
+}
+
+#[test]
+fn hosts_file_clash_is_named_but_stays_ready() {
+    let index = Index::default();
+    let clash = r#"[{"name":"cart:8080","reason":"PortInUse","why":"the pod uses that port"}]"#;
+    let annotations = [
+        ("sidecar.io/injected-policy", "mesh"),
+        ("sidecar.io/mesh", HOSTS_FILE),
+        ("sidecar.io/not-captured", clash),
+    ];
+    add_pod(&index, "shop", "web", &annotations);
+    for (mode, status, reason) in [
+        ("Permissive", ConditionStatus::False, "Permissive"),
+        ("Strict", ConditionStatus::Unknown, "HostsFile"),
+    ] {
+        reconcile(&index, &format!("{{mesh: {{mode: {mode}}}}}"));
+        record_report(&index, "mesh", Some(json!({"mode": mode})));
+        let conditions = reconcile_with(&index, "mesh", None).conditions;
+        assert_condition(conditions.mutual_tls.as_ref(), status, reason, "cart:8080 (PortInUse) in web");
+        assert_eq!(
+            (conditions.ready.status, conditions.enforced.is_some()),
+            (ConditionStatus::True, mode == "Strict")
+        );
+    }
+}
+
+#[test]
+fn combining_policy_reports_its_mesh() {
+    let index = Index::default();
+    add_policy_with_spec(&index, "shop", "data", "{}");
+    add_policy_with_spec(&index, "shop", "mesh", &STRICT.replacen('{', "{combine: true, ", 1));
+    add_meshed_pod(&index, "web", "data+mesh", FILTERED);
+    assert_eq!(reconcile_with(&index, "data+mesh", None).conditions.mutual_tls, None);
+    index.work_queue.take_now();
+    record_report(&index, "data+mesh", Some(json!({"mode": "Strict"})));
+    assert!(index.work_queue.take_now().policies.contains(&key("mesh")));
+    assert_eq!(reconcile_with(&index, "data", None).conditions.mutual_tls, None);
+    let conditions = reconcile_with(&index, "mesh", None).conditions;
+    assert_condition(conditions.mutual_tls.as_ref(), ConditionStatus::True, "Strict", "");
+}
+
+#[test]
+fn namespace_without_pods_does_not_hide_others() {
+    let index = Index::default();
+    let report = || {
+        let ReconcilePlan { conditions, pod_counts, .. } = reconcile(&index, STRICT);
+        PolicyReport { conditions, pod_counts, awaiting_first_poll: false }
+    };
+    let empty = report();
+    add_meshed_pod(&index, "web", "mesh", FILTERED);
+    record_report(&index, "mesh", Some(json!({"mode": "Strict"})));
+    let merged = reports::merge(&[("a".to_owned(), empty), ("b".to_owned(), report())].into()).unwrap();
+    assert_condition(merged.conditions.mutual_tls.as_ref(), ConditionStatus::True, "Strict", "");
+}
