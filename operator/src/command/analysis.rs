@@ -97,7 +97,7 @@ where
                 metadata.namespace.as_ref().map(|namespace| format!("{namespace}/")).unwrap_or_default();
             let name = metadata.name.as_deref().unwrap_or_default();
             total += 1;
-            healthy += usize::from(problems.is_empty());
+            healthy += usize::from(problems.iter().all(|(severity, _)| *severity == Severity::Ok));
             findings.extend(
                 problems
                     .into_iter()
@@ -157,6 +157,13 @@ fn status_problems(metadata: &ObjectMeta, status: Option<&SidecarPolicyStatus>) 
                 .map(|matched| (severity, describe(matched))),
         );
     }
+    // Permissive is a choice, and `Enforced` already reports a bypass of Strict as an error.
+    let mutual_tls =
+        find_condition(conditions::MUTUAL_TLS).filter(|condition| condition.reason != PENDING_REASON);
+    problems.extend(mutual_tls.map(|condition| {
+        let severity = if condition.status == "True" { Severity::Ok } else { Severity::Note };
+        (severity, format!("MutualTLS is {} ({}): {}", condition.status, condition.reason, condition.message))
+    }));
     if status.pods.missed > 0 {
         problems.push((
             Severity::Note,

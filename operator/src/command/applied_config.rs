@@ -4,6 +4,7 @@ use crds::{
     config::SidecarConfig,
     names,
     policy::{ClusterSidecarPolicy, SidecarPolicy},
+    settings::MeshAccess,
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, core::DeserializeGuard};
@@ -22,6 +23,8 @@ pub(super) struct AppliedConfig {
     pub(super) deleted_policies: Vec<String>,
     /// Names of the listeners that forward to backends. `None` if this release cannot parse the configuration.
     pub(super) forwarding_listeners: Option<Vec<String>>,
+    /// The mode and rules of the mesh, if the configuration has one.
+    pub(super) mesh: Option<MeshAccess>,
 }
 
 /// Reads a policy's applied configuration. Returns `None` if the policy or its ConfigMap does not exist.
@@ -39,6 +42,7 @@ pub(super) async fn fetch_applied_config(
     // The last key is the newest version, which is the only one that has every listener.
     let config = data.values().rev().find_map(|text| serde_yaml::from_str::<SidecarConfig>(text).ok());
     let forwarding_listeners = config.as_ref().map(forwarding_listener_names);
+    let mesh = config.as_ref().and_then(|config| Some(config.mesh.as_ref()?.access.clone()));
     let applied_generation = config.and_then(|config| config.policy).map(|policy| policy.generation);
     let mut deleted_policies = Vec::new();
     for addition in names::policy_names_after_first(policy) {
@@ -53,6 +57,7 @@ pub(super) async fn fetch_applied_config(
             .then_some(generation),
         deleted_policies,
         forwarding_listeners,
+        mesh,
     }))
 }
 

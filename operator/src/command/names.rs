@@ -12,9 +12,13 @@ use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use serde_json::Value;
 
+use super::node_agent;
 use crate::{
     index::KubePolicySource,
-    inject::captured::{BypassedHostname, SkipReason, allows_net_admin, net_admin_denied_message},
+    inject::{
+        captured::{BypassedHostname, SkipReason, allows_net_admin, net_admin_denied_message},
+        mesh::PodMesh,
+    },
     webhook::PolicySource,
 };
 
@@ -87,8 +91,9 @@ pub(super) async fn fetch_captured_hosts(
     let mut captures = NamespaceCapturedHosts::default();
     if policies.iter().any(|policy| policy.spec.capture == CaptureMode::Redirect) {
         let labels = Api::<Namespace>::all(client.clone()).get_metadata(namespace).await?.metadata.labels;
-        captures.redirect_error =
-            (!allows_net_admin(&labels.unwrap_or_default())).then(|| net_admin_denied_message(namespace));
+        let is_available =
+            allows_net_admin(&labels.unwrap_or_default()) || node_agent::is_installed(client).await;
+        captures.redirect_error = (!is_available).then(|| net_admin_denied_message(namespace));
     }
     for policy in &*policies {
         let redirects = policy.spec.capture == CaptureMode::Redirect && captures.redirect_error.is_none();
@@ -115,7 +120,7 @@ pub(super) async fn fetch_captured_hosts(
 }
 
 /// Lists the hostnames in a namespace whose traffic bypasses the sidecar despite a policy, each with one
-/// affected pod.
+/// affected pod. Meshed pods are skipped, because the checks of the mesh list theirs.
 pub(super) async fn fetch_bypassed_hostnames(
     client: &Client,
     namespace: &str,
@@ -123,7 +128,8 @@ pub(super) async fn fetch_bypassed_hostnames(
     let unfinished = ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed");
     let pods = Api::<Pod>::namespaced(client.clone(), namespace).list_metadata(&unfinished).await?;
     let mut examples: Vec<(String, String)> = Vec::new();
-    for pod in &pods.items {
+    for pod in pods.items.iter().filter(|pod| PodMesh::from_annotations(pod.annotations()).capture.is_none())
+    {
         let annotation = pod.annotations().get(annotations::NOT_INTERCEPTED_HOSTS);
         for bypassed in annotation.into_iter().flat_map(|text| BypassedHostname::parse_list(text)) {
             let description = bypassed.describe();

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use crds::policy::SidecarPolicy;
+use crds::{mesh::MeshCapture, policy::SidecarPolicy};
 use json_patch::{AddOperation, Patch, PatchOperation, RemoveOperation, jsonptr::PointerBuf};
 use kube::ResourceExt;
 use serde::Serialize;
@@ -30,7 +30,7 @@ use super::{
 };
 use crate::inject::{
     self, InjectDecision, InjectError, InjectRequest, InjectSettings, PlatformInfo, cluster::ClusterInfo,
-    select,
+    mesh::PodMesh, select,
 };
 
 const MISSING_SERVICES_HINT: &str =
@@ -124,10 +124,7 @@ pub fn uninject(args: &ManifestArgs, out: impl Write) -> Result<(), OfflineError
             let value = document.value.pointer(&object).unwrap_or(&Value::Null);
             for path in templates::find_pods(value) {
                 let pod = value.pointer(&path).unwrap_or(&Value::Null);
-                edits.extend(build_remove_operations(
-                    &format!("{object}{path}"),
-                    &inject::uninject::injected_paths(pod),
-                ));
+                edits.extend(build_uninject_operations(&format!("{object}{path}"), pod));
             }
         }
         patch_document(document, edits)?;
@@ -221,8 +218,11 @@ impl OfflineInjector {
             namespace: args.namespace.clone(),
             policies,
             native_sidecars: args.mode == AutoMode::Native,
-            settings: InjectSettings::new(&*args.sidecar_image, ""),
-            services: ServiceLookup::default(),
+            settings: InjectSettings {
+                node_agent: args.node_agent,
+                ..InjectSettings::new(&*args.sidecar_image, "")
+            },
+            services: ServiceLookup::offline(args.node_agent),
             cluster: ClusterInfo::default(),
             opted_in_namespaces: Vec::new(),
         };
@@ -244,7 +244,8 @@ impl OfflineInjector {
         (services, cluster): (ServiceLookup, ClusterInfo),
         opted_in_namespaces: Vec<String>,
     ) -> Self {
-        let settings = InjectSettings::new(concat!("localhost/sidecar:", env!("CARGO_PKG_VERSION")), "");
+        let mut settings = InjectSettings::new(concat!("localhost/sidecar:", env!("CARGO_PKG_VERSION")), "");
+        settings.node_agent = services.has_node_agent();
         Self {
             namespace: namespace.to_owned(),
             policies,
@@ -290,7 +291,6 @@ impl OfflineInjector {
         let pod = object.pointer(path).unwrap_or(&Value::Null);
         let namespace =
             object.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or(&self.namespace);
-        let previous_additions = inject::uninject::injected_paths(pod);
         let mut uninjected = inject::uninject::without_sidecar(pod);
 
         let claims = templates::volume_claim_names(object);
@@ -314,7 +314,7 @@ impl OfflineInjector {
         if namespace_opt_in {
             decision = decision.skip_instead_of_deny_for_namespace_opt_in(&uninjected);
         }
-        let mut edits = build_remove_operations(document_path, &previous_additions);
+        let mut edits = build_uninject_operations(document_path, pod);
         let mut undetermined_names = Vec::new();
         if let InjectDecision::Inject { patch, .. } = &decision {
             edits.extend(build_add_operations(document_path, patch));
@@ -324,6 +324,13 @@ impl OfflineInjector {
                 edits.clear();
             }
             undetermined_names = captured_names::undetermined_hostnames(&uninjected);
+        }
+        if let InjectDecision::Inject { warnings, .. } = &mut decision
+            && !self.services.has_cluster()
+            && has_hosts_file_mesh(&uninjected)
+        {
+            warnings
+                .push(format!("the mesh captures only the Services in these files; {MISSING_SERVICES_HINT}"));
         }
         PodInjectionResult {
             display_name: title,
@@ -356,6 +363,11 @@ impl OfflineInjector {
              metadata.namespace in the manifest, or pass --namespace"
         )
     }
+}
+
+fn has_hosts_file_mesh(pod: &Value) -> bool {
+    let annotations = serde_json::from_value(pod["metadata"]["annotations"].clone()).unwrap_or_default();
+    PodMesh::from_annotations(&annotations).capture == Some(MeshCapture::HostsFile)
 }
 
 /// Returns a note for each inject annotation or label that is set somewhere other than a pod's annotations.
@@ -421,10 +433,13 @@ fn build_add_operations(prefix: &str, patch: &[inject::PatchOperation]) -> Vec<P
     patch.iter().map(add).collect()
 }
 
-fn build_remove_operations(prefix: &str, paths: &[String]) -> Vec<PatchOperation> {
+/// Returns the operations that undo the injection of the pod at `prefix`.
+fn build_uninject_operations(prefix: &str, pod: &Value) -> Vec<PatchOperation> {
     let remove =
         |path: &String| PatchOperation::Remove(RemoveOperation { path: join_pointers(prefix, path) });
-    paths.iter().map(remove).collect()
+    let mut operations = build_add_operations(prefix, &inject::uninject::restoring_patch(pod));
+    operations.extend(inject::uninject::injected_paths(pod).iter().map(remove));
+    operations
 }
 
 /// Joins two JSON pointers. Their keys are already escaped, so parsing cannot fail.

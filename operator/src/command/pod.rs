@@ -28,7 +28,9 @@ use super::{
 use crate::{
     errors::format_error_chain,
     index::KubePolicySource,
-    inject::{self, InjectRequest, InjectSettings, cluster::ClusterInfo, uninject::without_sidecar},
+    inject::{
+        self, InjectRequest, InjectSettings, cluster::ClusterInfo, mesh::PodMesh, uninject::without_sidecar,
+    },
     webhook::PolicySource,
 };
 
@@ -97,7 +99,7 @@ async fn inspect_sidecar(
     SidecarDetails {
         policy: policy.to_owned(),
         container: describe_sidecar_container(pod),
-        state: SidecarState::query(&proxy, applied).await,
+        state: SidecarState::query(&proxy, applied, PodMesh::from_annotations(pod.annotations())).await,
         captured: captured.by_hosts_file,
         redirected: captured.by_redirect_rule,
         not_captured: captured_names::bypassed_hostnames(pod),
@@ -115,6 +117,10 @@ impl Printable for PodExplanation {
         writeln!(out, "  container:      {}", sidecar.container)?;
         let generation = state.generation.map(|number| format!(", generation {number}")).unwrap_or_default();
         writeln!(out, "  configuration:  {}{generation}", state.configuration)?;
+        if let Some(mesh) = &state.mesh {
+            writeln!(out, "  mesh:           {mesh}")?;
+            mesh.plaintext.iter().flatten().try_for_each(|call| writeln!(out, "  plaintext:      {call}"))?;
+        }
         if !sidecar.captured.is_empty() {
             writeln!(out, "  captured:       {}", sidecar.captured.join(", "))?;
         }
@@ -170,8 +176,8 @@ pub(super) async fn predict_decision(
         uid: "",
         services: &services,
     };
-    let mut decision =
-        inject::inject(&request, &policies, cluster.platform_for_pod(&request), &InjectSettings::new("", ""));
+    let settings = InjectSettings { node_agent: services.has_node_agent(), ..InjectSettings::new("", "") };
+    let mut decision = inject::inject(&request, &policies, cluster.platform_for_pod(&request), &settings);
     if namespace_opt_in {
         decision = decision.skip_instead_of_deny_for_namespace_opt_in(pod);
     }

@@ -28,9 +28,9 @@ use super::{
     connection::{self, Connection, ConnectionArgs, ConnectionError},
     error::ClusterError,
     finding::{Finding, Severity},
-    limits, names as captured_names,
+    limits, mesh_check, names as captured_names,
     output::Printable,
-    proposed, running_pods,
+    policies, proposed, running_pods,
 };
 use crate::{errors::format_error_chain, index::NodeInfo};
 
@@ -50,6 +50,10 @@ pub enum CheckError {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Document(#[from] DocumentError),
+    #[error(
+        "no valid policy for namespace {namespace} has a mesh: pass --namespace, or the policy with --filename"
+    )]
+    NoMesh { namespace: String },
 }
 
 /// Substrings that identify the webhooks of other pod injectors.
@@ -71,6 +75,9 @@ impl Printable for CheckReport {
 /// Checks the cluster, or manifest files, using the caller's credentials. Returns `true` if no finding is an
 /// error.
 pub async fn check(args: &CheckArgs, flags: &ConnectionArgs, out: impl Write) -> Result<bool, CheckError> {
+    if args.network_policy {
+        return print_network_policies(args, flags, out).await.map(|()| true);
+    }
     let findings = match connection::connect(flags) {
         Ok(Connection { client, namespace }) if args.files.is_empty() => {
             let only_namespace = flags.namespace().filter(|_| !args.all_namespaces);
@@ -99,6 +106,24 @@ pub async fn check(args: &CheckArgs, flags: &ConnectionArgs, out: impl Write) ->
     Ok(passed)
 }
 
+async fn print_network_policies(
+    args: &CheckArgs,
+    flags: &ConnectionArgs,
+    out: impl Write,
+) -> Result<(), CheckError> {
+    let (client, namespace) = match connection::connect(flags) {
+        Ok(Connection { client, namespace }) => (Some(client), namespace),
+        Err(error) if args.files.is_empty() || flags.selects_cluster() => {
+            return Err(ClusterError::from(error).into());
+        }
+        Err(_) => (None, flags.namespace().unwrap_or("default").to_owned()),
+    };
+    let files = policies::load_files(&args.files)?;
+    let suggestion = mesh_check::suggest_network_policies(client.as_ref(), &namespace, &files).await?;
+    let suggestion = suggestion.ok_or(CheckError::NoMesh { namespace })?;
+    Ok(args.output.print(&suggestion, out).map_err(ClusterError::Write)?)
+}
+
 /// Runs all cluster checks. `only_namespace` restricts the checks of policies and pods to one namespace.
 async fn check_cluster(
     client: &Client,
@@ -113,6 +138,7 @@ async fn check_cluster(
     findings.push(check_permissions(client, namespace).await);
     findings.extend(limits::check_resource_limits(client, namespace).await);
     findings.extend(check_captured_names(client, namespace).await);
+    findings.extend(mesh_check::check_cluster(client, only_namespace, namespace).await);
     findings.extend(analysis::check_policies_and_namespaces(client, only_namespace, namespace).await);
     findings.extend(running_pods::check_pods(client, only_namespace, namespace, context_flags).await);
     Ok(findings)

@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::{
     documents::{Document, DocumentError, all_objects},
     finding::{Finding, Severity},
-    labels, limits,
+    labels, limits, mesh_check,
     offline::OfflineInjector,
     policies::{self, LoadedPolicyFiles},
     references::check_service_references,
@@ -58,6 +58,8 @@ pub(super) async fn check_files(
             None => format!("SidecarPolicy {owner}/{}", policy.name_any()),
         };
         let mut problems = check_service_references(policy, &owner, &services, &manifests, client).await;
+        problems
+            .extend(mesh_check::check_proposed_policy(policy, &owner, &manifests, namespace, client).await);
         problems.extend(unusable_addresses(policy).into_iter().map(|text| (Severity::Error, text)));
         problems
             .extend(describe_unprotected_ports(&policy.spec).into_iter().map(|text| (Severity::Note, text)));

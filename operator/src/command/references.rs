@@ -93,7 +93,7 @@ async fn find_service(
 
 /// Reads a namespace's export annotation from the manifests, then from the cluster. Returns `None` if neither
 /// has the namespace.
-async fn find_exports(
+pub(super) async fn find_exports(
     namespace: &str,
     manifests: &[Document],
     client: Option<&Client>,

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use crds::policy::{CapturedName, SidecarPolicy};
+use crds::policy::{CaptureMode, CapturedName, SidecarPolicy};
 use k8s_openapi::api::{
     core::v1::{Namespace, Service},
     discovery::v1::EndpointSlice,
@@ -17,6 +17,7 @@ use serde_json::Value;
 use super::{
     documents::{Document, all_objects},
     finding::Finding,
+    node_agent,
 };
 use crate::{
     index::{HEADLESS_LABEL, Index, NamespaceInfo, ObjectKey, ServiceInfo, SlicePorts},
@@ -29,6 +30,8 @@ use crate::{
 pub(super) struct ServiceLookup {
     manifests: BTreeMap<ObjectKey, Arc<ServiceInfo>>,
     cluster: Option<ClusterServices>,
+    /// Whether every namespace is assumed to forbid `NET_ADMIN`.
+    forbids_net_admin: bool,
 }
 
 /// The Services that the user can read in the cluster.
@@ -37,9 +40,16 @@ struct ClusterServices {
     index: Index,
     /// Namespaces whose Services or export annotation could not be read.
     unreadable_namespaces: BTreeSet<String>,
+    /// Whether the node agent is installed. It is looked up only if a namespace needs it.
+    has_node_agent: bool,
 }
 
 impl ServiceLookup {
+    /// Creates a lookup without a cluster, where the labels of namespaces are unknown.
+    pub(super) fn offline(forbids_net_admin: bool) -> Self {
+        Self { forbids_net_admin, ..Self::default() }
+    }
+
     /// Adds the Services in `documents`. `namespace` is the default for documents without one.
     pub(super) fn add_from_manifests(&mut self, documents: &[Document], namespace: &str) {
         let service = |object: &Value| {
@@ -57,6 +67,10 @@ impl ServiceLookup {
         self.cluster.is_some()
     }
 
+    pub(super) fn has_node_agent(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.has_node_agent)
+    }
+
     /// Loads the Services whose traffic `policies` may redirect to the sidecars of pods in `namespaces`.
     /// Returns a finding for each failed request.
     pub(super) async fn load_services_from_cluster<'a>(
@@ -67,9 +81,11 @@ impl ServiceLookup {
     ) -> Vec<Finding> {
         let cluster = self.cluster.insert(ClusterServices::default());
         let mut findings = Vec::new();
-        let mut captures = false;
+        let policies: Vec<&SidecarPolicy> = policies.collect();
+        let meshes = policies.iter().filter_map(|policy| policy.spec.mesh.as_ref());
+        let mut captures = meshes.clone().next().is_some();
         let mut cross_namespace_refs = BTreeSet::new();
-        for listener in policies.flat_map(|policy| policy.spec.capturing_listeners()) {
+        for listener in policies.iter().flat_map(|policy| policy.spec.capturing_listeners()) {
             captures = true;
             if let CapturedName::Service(service) = listener.name
                 && let Some(owner) = service.namespace.as_deref()
@@ -82,7 +98,8 @@ impl ServiceLookup {
             return findings;
         }
         let mut owners: BTreeSet<&str> = namespaces.iter().copied().collect();
-        for namespace in namespaces {
+        owners.extend(meshes.flat_map(|mesh| &mesh.namespaces).map(String::as_str));
+        for namespace in &owners {
             let api = Api::<Service>::namespaced(client.clone(), namespace);
             let listed = api.list(&ListParams::default()).await;
             findings.extend(cluster.store_services(namespace, listed.map(|listed| listed.items)));
@@ -106,6 +123,15 @@ impl ServiceLookup {
                 Err(_) if namespaces == [owner] => {}
                 Err(error) => findings.extend(cluster.mark_unreadable(owner, &error)),
             }
+        }
+        let is_restricted = |namespace: &&str| {
+            let info = cluster.index.namespaces.get(&ObjectKey::new("", *namespace));
+            info.is_some_and(|info| !allows_net_admin(&info.labels))
+        };
+        if policies.iter().any(|policy| policy.spec.capture == CaptureMode::Redirect)
+            && namespaces.iter().any(is_restricted)
+        {
+            cluster.has_node_agent = node_agent::is_installed(client).await;
         }
         findings
     }
@@ -167,6 +193,12 @@ impl ServiceInfoSource for ServiceLookup {
         }
     }
 
+    fn may_use(&self, user: &str, owner: &str) -> bool {
+        user == owner
+            || self.manifests.keys().any(|key| key.namespace == owner)
+            || self.cluster.as_ref().is_some_and(|cluster| cluster.index.may_use(user, owner))
+    }
+
     fn endpoint_ports(&self, owner: &str, name: &str) -> Vec<(String, u16)> {
         self.cluster.as_ref().map(|cluster| cluster.index.endpoint_ports(owner, name)).unwrap_or_default()
     }
@@ -183,6 +215,6 @@ impl ServiceInfoSource for ServiceLookup {
     fn allows_net_admin(&self, namespace: &str) -> bool {
         let namespaces = self.cluster.as_ref().map(|cluster| &cluster.index.namespaces);
         let info = namespaces.and_then(|namespaces| namespaces.get(&ObjectKey::new("", namespace)));
-        info.is_none_or(|namespace| allows_net_admin(&namespace.labels))
+        !self.forbids_net_admin && info.is_none_or(|namespace| allows_net_admin(&namespace.labels))
     }
 }

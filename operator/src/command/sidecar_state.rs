@@ -7,9 +7,13 @@ use serde::Serialize;
 use super::{
     applied_config::AppliedConfig,
     health::{ListenerHealth, UnhealthyListener, fetch_listener_health},
+    mesh_check::PodMeshState,
     pod_proxy::PodProxy,
 };
-use crate::sidecars::{ReportedConfigState, SidecarReport};
+use crate::{
+    inject::mesh::PodMesh,
+    sidecars::{ReportedConfigState, SidecarReport},
+};
 
 /// A sidecar's state. Fields are `None` if the sidecar did not report them.
 #[derive(Debug, Serialize)]
@@ -20,13 +24,24 @@ pub(super) struct SidecarState {
     pub(super) configuration: ConfigStatus,
     pub(super) degraded: Option<String>,
     pub(super) unhealthy_listeners: Option<Vec<UnhealthyListener>>,
+    /// `None` if neither the pod nor its policy has a mesh.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) mesh: Option<PodMeshState>,
 }
 
 impl SidecarState {
     /// Queries a sidecar. `applied` is its policy's configuration, or the reason why that is unavailable.
-    pub(super) async fn query(sidecar: &PodProxy, applied: Result<&AppliedConfig, &str>) -> Self {
-        let (report, health) =
-            futures::join!(sidecar.query_status(), fetch_listener_health(sidecar, applied));
+    pub(super) async fn query(
+        sidecar: &PodProxy,
+        applied: Result<&AppliedConfig, &str>,
+        mesh: PodMesh,
+    ) -> Self {
+        let access = applied.ok().and_then(|applied| applied.mesh.as_ref());
+        let (report, health, mesh) = futures::join!(
+            sidecar.query_status(),
+            fetch_listener_health(sidecar, applied),
+            PodMeshState::query(sidecar, mesh, access)
+        );
         let configuration = match &report {
             Ok(report) => ConfigStatus::new(report, applied),
             Err(reason) => ConfigStatus { state: ConfigState::Unknown, reason: Some(reason.clone()) },
@@ -38,6 +53,7 @@ impl SidecarState {
             configuration,
             degraded: report.as_ref().and_then(SidecarReport::problem).map(|problem| problem.text),
             unhealthy_listeners: health.ok().and_then(ListenerHealth::into_unhealthy),
+            mesh,
         }
     }
 }
@@ -118,6 +134,7 @@ mod tests {
                 unapplied_generation,
                 deleted_policies: deleted_policies.iter().map(|name| (*name).to_owned()).collect(),
                 forwarding_listeners: None,
+                mesh: None,
             };
             ConfigStatus::new(&report, Ok(&applied)).to_string()
         };

@@ -8,6 +8,7 @@ use std::{
 
 use crds::names;
 use futures::{StreamExt, TryStreamExt, stream};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Client, api::ListParams};
 use serde::Serialize;
 
@@ -22,6 +23,7 @@ use super::{
     sidecar_state::SidecarState,
     target::Target,
 };
+use crate::inject::mesh::PodMesh;
 
 const COLUMNS: [&str; 6] = ["NAMESPACE", "POD", "POLICY", "VERSION", "GENERATION", "CONFIGURATION"];
 
@@ -101,7 +103,7 @@ async fn list_pods(
     connection: &Connection,
     namespace: Option<&str>,
     filter: &SidecarFilter<'_>,
-) -> Result<(Vec<InjectedPod>, bool), ClusterError> {
+) -> Result<(Vec<(InjectedPod, PodMesh)>, bool), ClusterError> {
     let params = match filter {
         SidecarFilter::Target(target) if namespace.is_none() => {
             return Err(ClusterError::NameInAllNamespaces { reference: target.to_string() });
@@ -112,9 +114,10 @@ async fn list_pods(
     let Some(params) = params else { return Ok((Vec::new(), false)) };
     let mut pods = Vec::new();
     let mut has_pods = false;
-    let collect = |metadata| {
+    let collect = |metadata: ObjectMeta| {
         has_pods = true;
-        pods.extend(InjectedPod::from_metadata(&metadata));
+        let mesh = metadata.annotations.as_ref().map(PodMesh::from_annotations).unwrap_or_default();
+        pods.extend(InjectedPod::from_metadata(&metadata).map(|pod| (pod, mesh)));
     };
     visit_unfinished_pods(&connection.client, namespace, params, collect).await.map_err(|error| {
         match namespace {
@@ -123,14 +126,17 @@ async fn list_pods(
         }
     })?;
     if let SidecarFilter::Policy(policy) = filter {
-        pods.retain(|pod| names::is_part_of_combined_policy(policy, &pod.policy));
+        pods.retain(|(pod, _)| names::is_part_of_combined_policy(policy, &pod.policy));
     }
-    pods.sort();
+    pods.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok((pods, has_pods))
 }
 
-async fn query_sidecars(client: &Client, pods: &[InjectedPod]) -> Result<Vec<StatusItem>, ClusterError> {
-    let keys: BTreeSet<(&str, &str)> = pods.iter().map(InjectedPod::config_key).collect();
+async fn query_sidecars(
+    client: &Client,
+    pods: &[(InjectedPod, PodMesh)],
+) -> Result<Vec<StatusItem>, ClusterError> {
+    let keys: BTreeSet<(&str, &str)> = pods.iter().map(|(pod, _)| pod.config_key()).collect();
     let configs: BTreeMap<(&str, &str), Option<AppliedConfig>> = stream::iter(keys)
         .map(|key @ (namespace, policy)| async move {
             fetch_applied_config(client, namespace, policy).await.map(|applied| (key, applied))
@@ -139,10 +145,12 @@ async fn query_sidecars(client: &Client, pods: &[InjectedPod]) -> Result<Vec<Sta
         .try_collect()
         .await
         .map_err(|error| ClusterError::api("read the sidecars' policies", error))?;
-    let items = stream::iter(pods).map(|pod| {
+    let items = stream::iter(pods).map(|(pod, mesh)| {
         let applied = configs.get(&pod.config_key()).and_then(Option::as_ref).ok_or(POLICY_DELETED);
         async move {
-            let state = SidecarState::query(&PodProxy::new(client, &pod.namespace, &pod.name), applied).await;
+            let state =
+                SidecarState::query(&PodProxy::new(client, &pod.namespace, &pod.name), applied, mesh.clone())
+                    .await;
             StatusItem { pod: pod.clone(), state }
         }
     });
@@ -155,6 +163,7 @@ impl StatusItem {
         let unknown = || "-".to_owned();
         let mut summary = state.configuration.to_string();
         summary.extend(state.unhealthy_listeners.iter().flatten().map(|listener| format!("; {listener}")));
+        summary.extend(state.mesh.iter().map(|mesh| format!("; mesh: {mesh}")));
         [
             pod.namespace.clone(),
             pod.name.clone(),

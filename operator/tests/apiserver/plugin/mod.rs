@@ -1,6 +1,7 @@
 //! The kubectl plugin, run by the real kubectl.
 
 mod connection;
+mod mesh_check;
 mod objects;
 
 use std::{

@@ -1,0 +1,105 @@
+//! `check`, `status` and `explain` describe a mesh, and predict the effect of changing it.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::{Workstation, pod};
+
+fn policy(spec: &Value) -> Value {
+    json!({"apiVersion": "sidecar.io/v1alpha1", "kind": "SidecarPolicy", "metadata": {"name": "mesh"}, "spec": spec})
+}
+
+/// Creates a mesh with the pod `web`, which has a port clash, and the filtered pod `vault`. The Service `cart`
+/// selects a pod without a sidecar, and a NetworkPolicy blocks the tunnel of `web`.
+async fn setup() -> Result<Workstation> {
+    let workstation = Workstation::new().await?;
+    let clash = r#"[{"name":"cart:80","reason":"PortInUse","why":"the pod uses that port"}]"#;
+    let meshed = |name: &str, capture: &str, bypassed: &str| {
+        let annotations = json!({
+            "sidecar.io/injected-policy": "mesh", "sidecar.io/mesh": json!({"capture": capture}).to_string(),
+            "sidecar.io/not-captured": bypassed,
+        });
+        pod(&json!({"name": name, "labels": {"app": name}, "annotations": annotations}))
+    };
+    workstation.create(&[
+        policy(&json!({"mesh": {}})),
+        meshed("web", "HostsFile", clash),
+        meshed("vault", "Filtered", ""),
+        pod(&json!({"name": "cart", "labels": {"app": "cart"}})),
+        json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": {"name": "cart"},
+            "spec": {"selector": {"app": "cart"}, "ports": [{"port": 80}]},
+        }),
+        json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "lock"},
+            "spec": {"podSelector": {"matchLabels": {"app": "web"}}, "ingress": [{"ports": [{"port": 80}]}]},
+        }),
+    ])?;
+    Ok(workstation)
+}
+
+/// Runs a command, and fails unless it prints each of `expected` in this order.
+fn assert_prints(workstation: &Workstation, line: &str, expected: &[&str]) -> Result<()> {
+    let output = workstation.kubectl(line)?;
+    let mut rest = output.stdout.as_str();
+    for text in expected {
+        rest = rest.split_once(text).ok_or_else(|| anyhow::anyhow!("{line}: no {text:?} in {output:#?}"))?.1;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn commands_describe_mesh() -> Result<()> {
+    let workstation = setup().await?;
+    let findings = [
+        "in pod web, cart:80 is called directly",
+        "NetworkPolicy lock blocks port 15472 in the ingress of web",
+    ];
+    assert_prints(&workstation, "sidecar check -n $NS", &findings)?;
+    assert_prints(
+        &workstation,
+        "sidecar status -n $NS",
+        &["mesh: Redirect, plaintext ports closed", "mesh: HostsFile"],
+    )?;
+    assert_prints(
+        &workstation,
+        "sidecar explain web -n $NS",
+        &["mesh:           HostsFile", "not captured:   cart:80"],
+    )
+}
+
+#[tokio::test]
+async fn proposed_change_names_affected_pods() -> Result<()> {
+    let workstation = setup().await?;
+    let strict = json!({"mode": "Strict", "namespaces": ["typo"], "exclude": ["crat"], "open": [{"to": ["wbe"], "ports": [80]}]});
+    let strict_findings = [
+        "namespace typo does not exist",
+        "/crat does not exist",
+        "/wbe does not exist",
+        "would not call pod cart of Service cart",
+        "NetworkPolicy lock blocks",
+    ];
+    for (spec, expected) in [
+        (json!({"mesh": strict}), &strict_findings[..]),
+        (json!({}), &["BAD", "mesh is removed, but pod vault will keep its filter"]),
+        (json!({"mesh": {}}), &["is valid"]),
+    ] {
+        fs::write(workstation.path("policy.json"), policy(&spec).to_string())?;
+        assert_prints(&workstation, "sidecar check -n $NS -f policy.json", expected)?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn suggested_network_policy_is_accepted() -> Result<()> {
+    let workstation = setup().await?;
+    let suggested = workstation.kubectl("sidecar check --network-policy -n $NS")?;
+    ensure!(suggested.stdout.starts_with("# Cut off: in pod web, cart:80"), "{suggested:?}");
+    fs::write(workstation.path("suggested.yaml"), &suggested.stdout)?;
+    assert_prints(&workstation, "apply -f suggested.yaml", &["sidecar-mesh-mesh created"])?;
+    let checked = workstation.kubectl("sidecar check --network-policy -n kube-public")?;
+    ensure!(!checked.succeeded && checked.stderr.contains("has a mesh"), "{checked:?}");
+    Ok(())
+}
