@@ -16,6 +16,7 @@ HELPERS = """
 const all = selector => [...document.querySelectorAll('svg.graph ' + selector)];
 const css = element => getComputedStyle(element);
 const style = selector => css(all(selector)[0]);
+const isDashed = line => css(line).strokeDasharray != 'none';
 const thickness = edge => parseFloat(style(edge + ' > .line').strokeWidth);
 const luminance = color => color.match(/[\\d.]+/g).slice(0, 3)
   .map(value => ((value / 255 + 0.055) / 1.055) ** 2.4)
@@ -30,7 +31,7 @@ CHECKS = {
     "labels are large enough": "all('.node text').every(text => text.getBoundingClientRect().height >= 11)",
     "labels have contrast": "all('text').every(text => contrast(css(text).fill, style('rect').fill) >= 4.5)",
     "lines have contrast": "all('.line').every(line => contrast(css(line).stroke, paper) >= 3)",
-    "plaintext is dashed": "all('.line').every(line => (css(line).strokeDasharray != 'none') == line.matches('.plain *'))",
+    "plaintext is dashed": "all('.line').every(line => isDashed(line) == line.matches('.plain *'))",
     "failures are marked": "all('.edge').every(edge => !!edge.querySelector('.cross') == edge.matches('.failing'))",
     "failures are thicker": "thickness('.failing') >= 2 * thickness(':not(.failing, .plain)')",
     "only the graph scrolls sideways": "document.documentElement.scrollWidth <= innerWidth",
