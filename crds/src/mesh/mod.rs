@@ -2,9 +2,11 @@
 //! when the pod is created, and the sidecar's report of its traffic.
 
 mod pod;
+mod probe;
 mod report;
 
 pub use pod::{MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, SERVED_PORTS_ENV_VAR, ServedPort};
+pub use probe::{PROBES_ENV_VAR, RewrittenProbe};
 pub use report::{
     Direction, Edge, EdgeKey, EdgeProtocol, EdgeStats, EdgeTransport, LATENCY_BOUNDS_MICROS, MESH_PATH,
     MeshReport,

@@ -3,14 +3,15 @@
 //! processes in the pod.
 //!
 //! Each connection serves one request. Connections are limited in number and duration, so that idle clients
-//! cannot make the kubelet's probes time out.
+//! cannot make the kubelet's probes time out. The application's [`probes`] have their own limits.
 
 mod caller;
 mod credentials;
 pub(crate) mod health;
+mod probes;
 mod respond;
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 pub use self::health::{LifecyclePhase, RejectedListener, SidecarHealth};
 use hyper::{server::conn::http1, service::service_fn};
@@ -19,7 +20,7 @@ pub use respond::AdminEndpoints;
 use sidecar_net::{HopChain, ListenerEndpoint};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -80,14 +81,8 @@ impl AdminServer {
             match accepted.await {
                 Some((Ok(permit), Ok((stream, peer)))) => {
                     let caller = AdminCaller::classify(peer, self.address.port());
-                    let connection = serve_connection(stream, caller, endpoints.clone());
-                    let stop = stop.clone();
-                    tasks.spawn(async move {
-                        let _ = stop
-                            .run_until_cancelled_owned(time::timeout(CONNECTION_TIMEOUT, connection))
-                            .await;
-                        drop(permit);
-                    });
+                    let connection = serve_connection(stream, caller, endpoints.clone(), permit);
+                    tasks.spawn(stop.clone().run_until_cancelled_owned(connection));
                 }
                 Some((_, Err(error))) => {
                     tracing::warn!(%error, "failed to accept admin connection");
@@ -99,10 +94,23 @@ impl AdminServer {
     }
 }
 
-async fn serve_connection(stream: TcpStream, caller: AdminCaller, endpoints: Arc<AdminEndpoints>) {
-    let service = service_fn(move |request| {
-        let endpoints = Arc::clone(&endpoints);
-        async move { Ok::<_, std::convert::Infallible>(endpoints.serve(&request, caller).await) }
+async fn serve_connection(
+    stream: TcpStream,
+    caller: AdminCaller,
+    endpoints: Arc<AdminEndpoints>,
+    permit: OwnedSemaphorePermit,
+) {
+    let probe_started = Notify::new();
+    let service = service_fn(|request| {
+        let endpoints = &endpoints;
+        let probe_started = &probe_started;
+        async move {
+            let Some(probe) = endpoints.app_probes.find(&request) else {
+                return Ok(endpoints.serve(&request, caller).await);
+            };
+            probe_started.notify_one();
+            probe.respond(request.headers()).await.map(|(status, body)| respond::text_response(status, body))
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -110,7 +118,17 @@ async fn serve_connection(stream: TcpStream, caller: AdminCaller, endpoints: Arc
         .keep_alive(false)
         .max_buf_size(16 * 1024)
         .serve_connection(TokioIo::new(stream), service);
-    if let Err(error) = connection.await {
+    let mut connection = pin!(connection);
+    let result = tokio::select! {
+        result = &mut connection => result,
+        () = time::sleep(CONNECTION_TIMEOUT) => return,
+        () = probe_started.notified() => {
+            // A slow application must not make the sidecar's own probes wait.
+            drop(permit);
+            connection.await
+        }
+    };
+    if let Err(error) = result {
         tracing::debug!(%error, "admin connection closed with an error");
     }
 }

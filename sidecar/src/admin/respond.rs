@@ -15,7 +15,7 @@ use sidecar_s3_cache::credentials;
 use tokio_util::sync::CancellationToken;
 use top_view::{Dashboard, document};
 
-use super::{LifecyclePhase, SidecarHealth, caller::AdminCaller};
+use super::{LifecyclePhase, SidecarHealth, caller::AdminCaller, probes::AppProbes};
 
 const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 const JSON_CONTENT_TYPE: &str = "application/json";
@@ -33,6 +33,7 @@ pub struct AdminEndpoints {
     instance_name: String,
     status_page: Mutex<Dashboard>,
     credentials: Arc<credentials::CredentialsEndpoint>,
+    pub(super) app_probes: AppProbes,
 }
 
 impl AdminEndpoints {
@@ -47,6 +48,7 @@ impl AdminEndpoints {
             instance_name: name,
             status_page: Mutex::default(),
             credentials: Arc::default(),
+            app_probes: AppProbes::from_env(),
         }
     }
 
@@ -198,7 +200,7 @@ fn handle_quit(
     text_response(StatusCode::OK, "ending\n".to_owned())
 }
 
-fn text_response(status: StatusCode, body: String) -> Response<Full<Bytes>> {
+pub(super) fn text_response(status: StatusCode, body: String) -> Response<Full<Bytes>> {
     build_response(status, TEXT_CONTENT_TYPE, body)
 }
 

@@ -12,9 +12,11 @@ mod inline_config;
 mod kv;
 mod l4;
 mod login;
+mod node_agent;
 mod run;
 mod secret_file;
 mod store_client;
+mod tap;
 mod top;
 mod usage;
 
@@ -33,7 +35,6 @@ use anyhow::Context;
 pub(crate) use balance::fuzzing;
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 use clap_complete::Shell;
-use crds::captured::RedirectRule;
 use sidecar_core::telemetry::log;
 use sidecar_net::wildcard_address;
 
@@ -144,6 +145,9 @@ enum SidecarSubcommand {
     /// Show live backend status, request rates, failures and latency of a running sidecar
     #[command(examples = top::EXAMPLES)]
     Top(top::TopArgs),
+    /// Print a redacted JSON access log line for each HTTP request that a running sidecar completes
+    #[command(examples = tap::EXAMPLES)]
+    Tap(tap::TapArgs),
     /// Change the log level of a running sidecar until it restarts
     Log {
         /// State directory of the sidecar
@@ -175,15 +179,11 @@ enum SidecarSubcommand {
     /// Used by the pod's init container. Install nftables rules in the table `sidecar` that redirect
     /// connections for the given addresses to the sidecar. Requires root and the NET_ADMIN capability
     #[command(hide = true)]
-    Redirect {
-        /// Group ID of the sidecar, whose own connections are not redirected
-        #[arg(long, value_name = "GID")]
-        except_group: u32,
-        /// Redirections, such as 10.96.0.10:80=127.80.0.1:15480, or 10.96.0.10:53/UDP=127.80.0.1:15481 for
-        /// UDP
-        #[arg(value_name = "FROM=TO")]
-        redirections: Vec<RedirectRule>,
-    },
+    Redirect(redirect::RedirectArgs),
+    /// Used by the chart's DaemonSet. Install the redirect rules of this node's pods that wait for them.
+    /// Requires a privileged container in the node's PID and network namespaces
+    #[command(hide = true)]
+    NodeAgent(node_agent::NodeAgentArgs),
     /// Print completions for a shell
     Completions { shell: Shell },
 }
@@ -336,6 +336,7 @@ impl SidecarCommand {
                     .context("failed to print the result")
             }
             SidecarSubcommand::Top(top) => top.execute().map(|()| ExitCode::SUCCESS).map_err(Into::into),
+            SidecarSubcommand::Tap(tap) => tap.execute().map(|()| ExitCode::SUCCESS),
             SidecarSubcommand::Log { state_dir, level } => runtime::hooks::set_log_level(&state_dir, level)
                 .map(|()| ExitCode::SUCCESS)
                 .map_err(Into::into),
@@ -347,11 +348,10 @@ impl SidecarCommand {
                     .map(|()| ExitCode::SUCCESS)
                     .map_err(Into::into)
             }
-            SidecarSubcommand::Redirect { except_group, redirections } => {
-                redirect::install_rules(&redirections, except_group)
-                    .map(|()| ExitCode::SUCCESS)
-                    .map_err(Into::into)
+            SidecarSubcommand::Redirect(rules) => {
+                rules.execute().map(|()| ExitCode::SUCCESS).map_err(Into::into)
             }
+            SidecarSubcommand::NodeAgent(agent) => agent.execute().map(|()| ExitCode::SUCCESS),
             SidecarSubcommand::Completions { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Self::command(), SIDECAR_PROGRAM_NAME, &mut script);
@@ -448,8 +448,6 @@ mod tests {
         assert!(matches!(command.action, SidecarSubcommand::Wait { .. }));
         let container = ["sidecar", "redirect", "--except-group", "15470", "10.96.0.10:80=127.80.0.1:15480"];
         let command = SidecarCommand::try_parse_from(container).unwrap();
-        assert!(
-            matches!(command.action, SidecarSubcommand::Redirect { redirections, .. } if redirections.len() == 1)
-        );
+        assert!(matches!(command.action, SidecarSubcommand::Redirect(_)));
     }
 }

@@ -1,16 +1,47 @@
 //! Installs nftables rules in the pod's network namespace that redirect connections to the sidecar. [`rules`]
 //! builds them and [`netlink`] commits them in one transaction.
 //!
-//! The rules live in a dedicated table and apply only to connections made by the pod's processes. Inbound
-//! traffic, other addresses and other programs' rules are unaffected.
+//! The rules live in a dedicated table, so other programs' rules are unaffected. Either the pod's init
+//! container installs them, or the node [`agent`] does while the init container [`wait`]s.
 
+pub(crate) mod agent;
 mod netlink;
 mod rules;
+mod wait;
 
-use std::io;
+use std::{fs, io, time::Duration};
 
+use clap::Parser;
 use crds::captured::RedirectRule;
 use rustix::io::Errno;
+
+use self::rules::IpFamily;
+
+/// The rules of one pod, as the arguments of its init container.
+#[derive(Debug, Parser)]
+pub(crate) struct RedirectArgs {
+    /// Group ID of the sidecar, whose own connections are not redirected
+    #[arg(long, value_name = "GID")]
+    except_group: u32,
+    /// Redirect all other outbound TCP connections to port 15473
+    #[arg(long)]
+    all_tcp: bool,
+    /// Reset inbound TCP connections, except to the sidecar's ports and the open ones
+    #[arg(long)]
+    filter: bool,
+    /// Port that the filter leaves open
+    #[arg(long, value_name = "PORT", requires = "filter")]
+    open: Vec<u16>,
+    /// Wait until the node agent has installed the rules, which needs no privileges
+    #[arg(long)]
+    wait: bool,
+    /// Maximum time to wait for the node agent
+    #[arg(long, value_name = "SECONDS", default_value = "60", requires = "wait")]
+    timeout: u64,
+    /// Redirections, such as 10.96.0.10:80=127.80.0.1:15480, or 10.96.0.10:53/UDP=127.80.0.1:15481 for UDP
+    #[arg(value_name = "FROM=TO")]
+    redirections: Vec<RedirectRule>,
+}
 
 /// An error installing the redirect rules. It stops the init container, so the application does not start and
 /// the error appears in the pod's status.
@@ -18,7 +49,7 @@ use rustix::io::Errno;
 pub(crate) enum RedirectError {
     #[error(
         "this node's kernel cannot redirect connections ({0}): load its modules nf_tables, \
-         nft_chain_nat and nft_nat, or set capture: HostsFile in the policy"
+         nft_chain_nat and nft_nat (for a Strict mesh also nft_reject_ipv4 and nft_reject_ipv6), or set capture: HostsFile in the policy"
     )]
     KernelUnsupported(io::Error),
     #[error(
@@ -28,6 +59,12 @@ pub(crate) enum RedirectError {
     PermissionDenied(io::Error),
     #[error("failed to redirect connections ({0}): set capture: HostsFile in the policy")]
     Other(io::Error),
+    #[error(
+        "the node agent has not installed this pod's redirect rules within {} s: check that the operator's \
+         node-agent DaemonSet has a running pod on this node, and read its log",
+        .0.as_secs()
+    )]
+    AgentTimedOut(Duration),
 }
 
 impl From<Errno> for RedirectError {
@@ -43,18 +80,62 @@ impl From<Errno> for RedirectError {
     }
 }
 
-/// Installs the redirect rules, replacing those of an earlier run. Connections from processes in
-/// `except_group` are not redirected.
-pub(crate) fn install_rules(redirections: &[RedirectRule], except_group: u32) -> Result<(), RedirectError> {
-    if redirections.is_empty() {
-        return Ok(());
+impl RedirectArgs {
+    /// Installs the rules, or waits for the node agent to do so.
+    pub(crate) fn execute(&self) -> Result<(), RedirectError> {
+        if self.wait { wait::wait_for_rules(Duration::from_secs(self.timeout)) } else { self.install() }
     }
-    Ok(rules::build_replace_batch(redirections, except_group).commit()?)
+
+    /// Installs the rules in the calling thread's network namespace, replacing those of an earlier run.
+    fn install(&self) -> Result<(), RedirectError> {
+        // IPv4 comes last, because its table has the marker that ends the init container's wait.
+        if let Some(batch) = rules::build_replace_batch(self, IpFamily::V6)
+            && let Err(errno) = batch.commit()
+            && self.needs_ipv6(&read_ipv6_addresses()?)
+        {
+            return Err(errno.into());
+        }
+        Ok(rules::build_replace_batch(self, IpFamily::V4).map_or(Ok(()), |batch| batch.commit())?)
+    }
+
+    /// Returns `true` if traffic could bypass the rules over IPv6. A link-local address matters only to the
+    /// filter, because other pods on the node can reach it.
+    fn needs_ipv6(&self, addresses: &str) -> bool {
+        let is_reachable = |line: &str| !line.ends_with(" lo") && (self.filter || !line.starts_with("fe80"));
+        addresses.lines().any(is_reachable) || self.redirections.iter().any(|rule| rule.from.is_ipv6())
+    }
+}
+
+/// Returns one line for each IPv6 address in the calling thread's network namespace.
+fn read_ipv6_addresses() -> Result<String, RedirectError> {
+    match fs::read_to_string("/proc/thread-self/net/if_inet6") {
+        // The kernel has no IPv6.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        result => result.map_err(RedirectError::Other),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn needs_ipv6_only_with_reachable_address() {
+        let loopback = "00000000000000000000000000000001 01 80 10 80       lo\n";
+        let link_local = "fe800000000000000000000000000001 02 40 20 80     eth0\n";
+        let global = "fd000000000000000000000000000001 02 40 00 80     eth0\n";
+        for (flag, addresses, expected) in [
+            ("--filter", "", false),
+            ("--filter", loopback, false),
+            ("--filter", link_local, true),
+            ("--all-tcp", link_local, false),
+            ("--all-tcp", global, true),
+            ("[fd96::1]:80=[::1]:15480", "", true),
+        ] {
+            let rules = RedirectArgs::parse_from(["redirect", "--except-group", "1", flag]);
+            assert_eq!(rules.needs_ipv6(addresses), expected, "{flag} {addresses}");
+        }
+    }
 
     #[test]
     fn distinguishes_missing_module_from_missing_capability() {

@@ -4,6 +4,7 @@
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 mod admin;
+mod app_probes;
 mod balance;
 mod config_file;
 mod help;
@@ -13,6 +14,7 @@ mod l4;
 mod listener_changes;
 mod loops;
 mod metrics;
+mod redirect;
 mod rejections;
 mod reload;
 mod reload_l4;
@@ -20,6 +22,7 @@ mod restart;
 mod service;
 mod shutdown;
 mod sidekick_flags;
+mod tap;
 mod top;
 mod udp;
 mod wildcard;

@@ -76,7 +76,8 @@ impl Cluster {
         self.relay.set_url(url);
     }
 
-    async fn client(&self) -> Result<Client, ClusterError> {
+    /// Returns the client for the API server, creating it on first use.
+    pub async fn client(&self) -> Result<Client, ClusterError> {
         self.client.get_or_try_init(connect).await.cloned()
     }
 

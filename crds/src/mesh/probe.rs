@@ -1,0 +1,23 @@
+//! The probes and lifecycle hooks that the sidecar performs for the kubelet, whose own connections the pod's
+//! inbound filter would reset.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Holds the pod's [`RewrittenProbe`]s as a JSON array.
+pub const PROBES_ENV_VAR: &str = "SIDECAR_PROBES";
+
+/// A probe or lifecycle hook that the webhook has pointed at the sidecar's admin port.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RewrittenProbe {
+    /// The path that the kubelet requests on the admin port.
+    pub path: String,
+    /// The application's port, with any name resolved.
+    pub port: u16,
+    /// The probe's timeout. A lifecycle hook has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_seconds: Option<u64>,
+    /// The original handler, exactly as written: an object with the key `httpGet`, `tcpSocket` or `grpc`.
+    pub handler: Value,
+}
