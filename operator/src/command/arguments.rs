@@ -116,6 +116,10 @@ pub struct RunArgs {
     #[arg(long)]
     pub evict: bool,
 
+    /// Leave the redirect rules of pods in namespaces that forbid NET_ADMIN to the node agent
+    #[arg(long)]
+    pub node_agent: bool,
+
     /// Listen address of the webhook (TLS)
     #[arg(long, default_value = "[::]:10250", value_name = "IP:PORT")]
     pub webhook_address: SocketAddr,
@@ -261,6 +265,10 @@ pub struct OfflineArgs {
     /// Kubernetes 1.29 or newer on every node
     #[arg(long, value_enum, default_value_t, value_name = "MODE")]
     pub mode: AutoMode,
+
+    /// Leave redirect rules to the node agent, for namespaces that forbid NET_ADMIN
+    #[arg(long)]
+    pub node_agent: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use crds::{
     listener::ListenerView,
     names::{self, KV_PEERS_PORT},
-    policy::{BackendReference, SidecarPolicy, SidecarPolicySpec},
+    policy::{BackendReference, CaptureMode, SidecarPolicy, SidecarPolicySpec},
     units::ListenAddress,
 };
 use kube::ResourceExt;
@@ -20,8 +20,8 @@ pub struct ListenerConflict {
     pub reason: String,
 }
 
-/// Several policies merged into one. Its name lists all of them. Everything except the listeners comes from
-/// the main policy.
+/// Several policies merged into one. Its name lists all of them. Everything except the listeners and the
+/// mesh comes from the main policy.
 #[derive(Debug, Clone)]
 pub struct CombinedPolicy {
     pub policy: SidecarPolicy,
@@ -37,10 +37,28 @@ pub fn combine(main: &SidecarPolicy, additions: &[Arc<SidecarPolicy>]) -> Combin
     let mut conflicts = Vec::new();
     for addition in additions {
         added.insert(addition.name_any(), merge_listeners(&mut policy.spec, addition, &mut conflicts));
+        conflicts.extend(merge_mesh(&mut policy.spec, addition));
     }
     let added_names = additions.iter().map(|addition| addition.name_any());
     policy.metadata.name = Some(names::combined_policy_name(&main.name_any(), added_names));
     CombinedPolicy { policy, added_listeners: added, conflicts }
+}
+
+/// Adopts the mesh of `addition` if `spec` has none. Its `capture: Redirect` comes with it, or a Strict mesh
+/// would lose its inbound filter.
+fn merge_mesh(spec: &mut SidecarPolicySpec, addition: &SidecarPolicy) -> Option<ListenerConflict> {
+    let mesh = addition.spec.mesh.as_ref()?;
+    if spec.mesh.get_or_insert_with(|| mesh.clone()) != mesh {
+        return Some(ListenerConflict {
+            added_policy: addition.name_any(),
+            listener: "mesh".to_owned(),
+            reason: "a policy with higher precedence sets mesh too".to_owned(),
+        });
+    }
+    if addition.spec.capture == CaptureMode::Redirect {
+        spec.capture = CaptureMode::Redirect;
+    }
+    None
 }
 
 /// Adds the non-conflicting listeners of `addition` to `spec` and returns their names.

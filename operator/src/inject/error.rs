@@ -150,6 +150,13 @@ pub enum InjectError {
     )]
     LimitRangeViolation { asked: String, allowed: String },
 
+    #[error(
+        "policy {policy} sets mesh.mode: Strict and capture: Redirect, but the plaintext ports of this pod \
+         cannot be closed: {why}. Remove that cause, or give the pod another policy. Where NET_ADMIN is \
+         forbidden, install the node agent (Helm value nodeAgent.enabled)"
+    )]
+    FilterUnavailable { policy: String, why: String },
+
     #[error("the pod has no spec: add one with containers")]
     NoSpec,
 

@@ -16,6 +16,9 @@ mod credentials;
 mod error;
 mod files;
 pub mod limit_range;
+pub mod mesh;
+pub mod mesh_drift;
+mod mesh_plan;
 pub mod openshift;
 mod overrides;
 mod patch;
@@ -52,6 +55,7 @@ use crds::{
 pub use error::InjectError;
 use kube::ResourceExt;
 use limit_range::LimitRange;
+use mesh_plan::MeshPlan;
 use openshift::IdRanges;
 pub use patch::PatchOperation;
 use placement::SidecarPlacement;
@@ -92,6 +96,8 @@ pub struct InjectSettings {
     pub bounds: SidecarBounds,
     /// DNS suffix of Service names, such as `cluster.local`.
     pub cluster_domain: String,
+    /// Whether the node agent is installed, which allows redirect rules in namespaces that forbid `NET_ADMIN`.
+    pub node_agent: bool,
 }
 
 impl InjectSettings {
@@ -105,6 +111,7 @@ impl InjectSettings {
             excluded_namespaces: Vec::new(),
             bounds: SidecarBounds::default(),
             cluster_domain: "cluster.local".to_owned(),
+            node_agent: false,
         }
     }
 
@@ -284,16 +291,18 @@ fn exclusion_reason(pod: &PodView<'_>, namespace: &str, settings: &InjectSetting
 
 fn inject_opted_in_pod(
     pod: &PodView<'_>,
-    &InjectRequest { namespace, claim_templates, uid, services, .. }: &InjectRequest<'_>,
+    request: &InjectRequest<'_>,
     policies: &[Arc<SidecarPolicy>],
     platform: PlatformInfo,
     settings: &InjectSettings,
     stage: PodStage,
 ) -> Result<InjectDecision, InjectError> {
+    let InjectRequest { namespace, claim_templates, uid, .. } = *request;
     pod.spec.ok_or(InjectError::NoSpec)?;
     conflict::check_pod_supported(pod)?;
-    let captured = |policy: &SidecarPolicy, placement| {
-        HostCapturePlan::new(pod, &policy.spec, placement, namespace, services, &settings.cluster_domain)
+    let plan_traffic = |policy: &SidecarPolicy, placement, mesh: MeshPlan| TrafficPlan {
+        captured: HostCapturePlan::new(request, &policy.spec, placement, &mesh.record, settings),
+        mesh,
     };
     let annotations = pod.annotations()?;
     if let (Some(container), Some(recorded)) = (pod.sidecar(), pod.recorded_policy()) {
@@ -301,6 +310,13 @@ fn inject_opted_in_pod(
             return Err(InjectError::IncompleteInjection);
         }
         let policy = find_recorded_policy(policies, namespace, recorded)?;
+        if mesh_plan::has_new_obstacle(pod) {
+            // Start again, because a patch cannot remove the mesh's rules and variables.
+            let stripped = uninject::without_sidecar(request.pod);
+            let again = InjectRequest { pod: &stripped, ..*request };
+            let decision = inject_at_stage(&again, policies, platform, settings, stage);
+            return Ok(pod_copy::rebase_patch_onto_original_pod(request.pod, &stripped, decision));
+        }
         conflict::check_config_volume(pod, &policy)?;
         conflict::check_kv_group_label(pod, &policy.name_any())?;
         files::check_mounts(pod, &policy)?;
@@ -324,9 +340,10 @@ fn inject_opted_in_pod(
                 policy.name_any()
             ));
         }
-        let captured = captured(&policy, template.placement);
+        let traffic =
+            plan_traffic(&policy, template.placement, MeshPlan::for_injected_pod(request, &policy.spec));
         let decision =
-            build_reinjection(pod, container, &policy, &annotations, &template, &captured, warnings);
+            build_reinjection(pod, container, &policy, &annotations, &template, &traffic, warnings);
         return Ok(requirements::record(decision, pod, &unmet));
     }
     conflict::check_reserved_names(pod)?;
@@ -374,10 +391,18 @@ fn inject_opted_in_pod(
     if template.serves_aws_credentials {
         warnings.extend(credentials::credential_warnings(pod, &policy));
     }
-    let captured = captured(&policy, template.placement);
-    warnings.extend(captured.warnings.iter().cloned());
-    let decision = build_full_injection(pod, &policy, template, &profile, &captured, warnings)?;
+    let mesh = MeshPlan::for_new_pod(request, &policy, template.placement, settings)?;
+    warnings.extend(mesh.warning());
+    let traffic = plan_traffic(&policy, template.placement, mesh);
+    warnings.extend(traffic.captured.warnings.iter().cloned());
+    let decision = build_full_injection(pod, &policy, template, &profile, &traffic, warnings)?;
     Ok(requirements::record(decision, pod, &unmet))
+}
+
+/// The changes that route a pod's traffic through its sidecar.
+struct TrafficPlan {
+    captured: HostCapturePlan,
+    mesh: MeshPlan,
 }
 
 fn select_policy(
@@ -421,13 +446,17 @@ fn build_full_injection(
     policy: &SidecarPolicy,
     template: SidecarTemplate,
     profile: &PodProfile,
-    captured: &HostCapturePlan,
+    TrafficPlan { captured, mesh }: &TrafficPlan,
     warnings: Vec<String>,
 ) -> Result<InjectDecision, InjectError> {
     let name = policy.name_any();
     let generation = policy.metadata.generation.unwrap_or_default();
     let mut record = injection_annotations(pod, policy, &template, profile)?;
     record.extend(captured.to_annotations().into_iter().filter_map(|(key, value)| Some((key, value?))));
+    if mesh.record == mesh::PodMesh::default() && pod.annotation(annotations::MESH).is_some() {
+        // The manifest was copied from a meshed pod.
+        record.push((annotations::MESH, String::new()));
+    }
     let mut patch = patch::set_annotations(pod, record);
     patch.extend(patch::add_label(pod, labels::MAIN_POLICY_NAME, &policy_label(&name)));
     patch.extend(patch::add_volumes(pod, &template.volumes, |_| true));
@@ -437,8 +466,9 @@ fn build_full_injection(
     }
     patch.extend(captured.host_aliases_and_sysctl_patch(pod));
     patch.extend(pull_secrets::add_missing(pod, &template.pull_secrets));
+    patch.extend(mesh.patch(pod));
     let placement = template.placement;
-    let container = template.into_container(captured);
+    let container = template.into_container(captured, mesh);
     let redirect_container = captured.redirect_container_patch(&container);
     patch.push(patch::prepend_container(pod, placement, container));
     patch.extend(redirect_container);
@@ -455,7 +485,7 @@ fn build_reinjection(
     policy: &SidecarPolicy,
     annotations: &BTreeMap<String, String>,
     template: &SidecarTemplate,
-    captured: &HostCapturePlan,
+    TrafficPlan { captured, mesh }: &TrafficPlan,
     warnings: Vec<String>,
 ) -> InjectDecision {
     let recorded = annotations.get(annotations::INJECTED_GENERATION).and_then(|text| text.parse().ok());
@@ -472,7 +502,7 @@ fn build_reinjection(
         patch.extend(credentials::aws_env_patch(pod, policy));
     }
     let amended = captured.reinjection_patch(pod);
-    if !amended.is_empty() && !captured.keeps_previous_capture(pod) {
+    if (!amended.is_empty() || captured.has_stale_mesh_record(pod)) && !captured.keeps_previous_capture(pod) {
         // The patch cannot remove an annotation that no longer applies, so set it to the empty string.
         let record = captured
             .to_annotations()
@@ -484,6 +514,7 @@ fn build_reinjection(
         ));
     }
     patch.extend(amended);
+    patch.extend(mesh.patch(pod));
     InjectDecision::Inject {
         policy: policy.name_any(),
         generation: recorded.or(policy.metadata.generation).unwrap_or_default(),

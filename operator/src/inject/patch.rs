@@ -49,6 +49,19 @@ pub(super) fn record_service_account(pod: &PodView<'_>) -> Vec<PatchOperation> {
     set_annotations(pod, vec![(SERVICE_ACCOUNT, account.to_owned())])
 }
 
+/// Returns a variable whose value is a field of the pod.
+pub(super) fn field_ref_env(name: &str, path: &str) -> Value {
+    json!({"name": name, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}})
+}
+
+/// Sets a variable of the pod's sidecar. Returns `None` if it has that value, or if there is no sidecar.
+pub(super) fn set_sidecar_env(pod: &PodView<'_>, name: &str, value: String) -> Option<PatchOperation> {
+    match pod.sidecar_env(name) {
+        Some((path, current)) => (current != value).then(|| add(&path, value.into())),
+        None => Some(add(&format!("{}/-", pod.sidecar_env_list()?.0), json!({"name": name, "value": value}))),
+    }
+}
+
 /// Adds a label unless the pod already has one with this key.
 pub(super) fn add_label(pod: &PodView<'_>, key: &str, value: &str) -> Option<PatchOperation> {
     match pod.metadata_map("labels") {

@@ -101,6 +101,23 @@ impl<'a> PodView<'a> {
             .find(|container| name(container) == SIDECAR_CONTAINER)
     }
 
+    /// Returns the JSON pointer to the sidecar's `env` list, and its items.
+    pub(super) fn sidecar_env_list(&self) -> Option<(String, &'a [Value])> {
+        let lists = [("initContainers", self.init_containers()), ("containers", self.containers())];
+        lists.into_iter().find_map(|(list, containers)| {
+            let index = containers.iter().position(|container| name(container) == SIDECAR_CONTAINER)?;
+            Some((format!("/spec/{list}/{index}/env"), containers[index].get("env")?.as_array()?.as_slice()))
+        })
+    }
+
+    /// Returns the JSON pointer to the value of one of the sidecar's variables, and that value.
+    pub(super) fn sidecar_env(&self, variable: &str) -> Option<(String, &'a str)> {
+        let (path, variables) = self.sidecar_env_list()?;
+        let index = variables.iter().position(|other| name(other) == variable)?;
+        // The API server omits an empty value.
+        Some((format!("{path}/{index}/value"), variables[index]["value"].as_str().unwrap_or_default()))
+    }
+
     /// Returns the policy name recorded by an earlier injection.
     pub(super) fn recorded_policy(&self) -> Option<&'a str> {
         self.annotation(annotations::INJECTED_POLICY)?.as_str()
@@ -142,6 +159,14 @@ impl<'a> PodView<'a> {
 /// Returns the `name` of a container or volume.
 pub(super) fn name(item: &Value) -> &str {
     item.get("name").and_then(Value::as_str).unwrap_or_default()
+}
+
+/// Returns the number of the container's TCP port that has this name.
+pub(super) fn named_tcp_port(container: &Value, port_name: &str) -> Option<u16> {
+    let mut ports = container.get("ports")?.as_array()?.iter();
+    let port =
+        ports.find(|port| name(port) == port_name && port["protocol"].as_str().is_none_or(|p| p == "TCP"))?;
+    u16::try_from(port["containerPort"].as_u64()?).ok()
 }
 
 /// Returns `true` for the sidecar and the redirect init container.

@@ -107,7 +107,11 @@ fn strip_sidecar_leftovers(pod: &Value, policy: &SidecarPolicy) -> Option<Value>
 }
 
 /// Rewrites a patch computed for `stripped` so that it applies to `pod`. Changed fields are replaced in full.
-fn rebase_patch_onto_original_pod(pod: &Value, stripped: &Value, decision: InjectDecision) -> InjectDecision {
+pub(super) fn rebase_patch_onto_original_pod(
+    pod: &Value,
+    stripped: &Value,
+    decision: InjectDecision,
+) -> InjectDecision {
     let InjectDecision::Inject { policy, generation, patch, warnings } = decision else { return decision };
     let injected = patch::apply(stripped, &patch);
     let mut patch = Vec::new();

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crds::{
+    mesh::MeshCapture,
     names::{self, ADMIN_PORT, SIDECAR_CONTAINER, aws, identity, volumes},
     policy::{ImagePullPolicy, ProbeTimings, SidecarPolicy, VolumeMount},
 };
@@ -20,8 +21,10 @@ use sha2::{Digest, Sha256};
 use super::{
     InjectError, InjectSettings, PlatformInfo,
     captured::{self, HostCapturePlan},
-    credentials, files,
+    credentials, files, mesh,
+    mesh_plan::MeshPlan,
     overrides::PodOverrides,
+    patch::field_ref_env,
     placement::{SidecarPlacement, resolve_placement},
     pod_profile::PodProfile,
     proxy, pull_secrets,
@@ -68,6 +71,8 @@ pub(super) struct SidecarTemplate {
     aws_region: Option<String>,
     /// All hostnames that the policy routes through the sidecar, including any that a given pod skips.
     captured_hostnames: Vec<String>,
+    /// The capture that the policy's mesh requests, even if a given pod cannot have it.
+    mesh_capture: Option<MeshCapture>,
 }
 
 /// Returns the template hash that the policy currently yields for a pod with these annotations, ignoring any
@@ -259,6 +264,8 @@ impl SidecarTemplate {
             serves_aws_credentials,
             aws_region,
             captured_hostnames: names,
+            mesh_capture: mesh::desired_capture(&policy.spec)
+                .filter(|_| placement == SidecarPlacement::Native),
         })
     }
 
@@ -270,11 +277,13 @@ impl SidecarTemplate {
     }
 
     /// Returns the container to inject. It adds the settings that are not hashed, because they are no reason
-    /// to replace a running pod: the captured hostnames, the pull policy and the namespace's IDs.
-    pub(super) fn into_container(self, captured: &HostCapturePlan) -> Value {
+    /// to replace a running pod: the captured hostnames, the pull policy and the namespace's IDs. The mesh's
+    /// variables are not hashed either, because they depend on the pod's spec.
+    pub(super) fn into_container(self, captured: &HostCapturePlan, mesh: &MeshPlan) -> Value {
         let Self { mut container, pull_policy, user, .. } = self;
         if let Some(variables) = container["env"].as_array_mut() {
             variables.extend(captured.captured_ports_env_var());
+            variables.extend(mesh.env_vars());
         }
         container["imagePullPolicy"] = json!(pull_policy);
         let gid = if captured.has_redirect_rules() { user.redirect_exempt_gid } else { user.gid };
@@ -313,6 +322,8 @@ impl SidecarTemplate {
             names: &'a [String],
             #[serde(skip_serializing_if = "Option::is_none")]
             aws_region: Option<&'a String>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            mesh: Option<MeshCapture>,
         }
         let native = self.placement == SidecarPlacement::Native;
         let hashed = HashInput {
@@ -322,6 +333,7 @@ impl SidecarTemplate {
             files_at: self.files_mount_path.as_ref(),
             names: &self.captured_hostnames,
             aws_region: self.aws_region.as_ref(),
+            mesh: self.mesh_capture,
         };
         let bytes = serde_json::to_vec(&hashed).map_err(|_| InjectError::JsonEncoding)?;
         Ok(hex::encode(&Sha256::digest(bytes)[..8]))
@@ -351,10 +363,6 @@ fn override_timings(probe: &mut Value, timings: Option<&ProbeTimings>) {
     if let (Value::Object(probe), Value::Object(timings)) = (probe, json!(timings)) {
         probe.extend(timings);
     }
-}
-
-fn field_ref_env(name: &str, path: &str) -> Value {
-    json!({"name": name, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}})
 }
 
 /// Returns the config, token and state volumes. `aws_audience` adds a token that is exchanged for AWS

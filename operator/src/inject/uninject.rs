@@ -8,8 +8,10 @@ use crds::{
 use serde_json::Value;
 
 use super::{
-    DEFAULT_CONTAINER_ANNOTATION, captured, credentials,
+    DEFAULT_CONTAINER_ANNOTATION, PatchOperation, captured, credentials,
+    mesh::probes,
     overrides::WEBHOOK_ANNOTATIONS,
+    patch,
     pod::{PodView, is_injected_container, mounts_config, name},
     pull_secrets::{self, PULL_SECRETS_PATH},
 };
@@ -27,11 +29,22 @@ const INJECTED_VOLUMES: [&str; 7] = [
 
 /// Returns the pod as it was before injection.
 pub fn without_sidecar(pod: &Value) -> Value {
-    let mut stripped = pod.clone();
+    let mut stripped = patch::apply(pod, &restoring_patch(pod));
     for path in injected_paths(pod) {
         remove(&mut stripped, &path);
     }
     stripped
+}
+
+/// Returns the patch that restores the values that injection replaced. Apply it before removing the
+/// [`injected_paths`].
+pub fn restoring_patch(pod: &Value) -> Vec<PatchOperation> {
+    let pod = PodView::new(pod);
+    if is_injected(&pod) { probes::restoring_patch(&pod) } else { Vec::new() }
+}
+
+fn is_injected(pod: &PodView<'_>) -> bool {
+    pod.recorded_policy().is_some() && pod.sidecar().is_none_or(mounts_config)
 }
 
 /// Removes the value at a JSON pointer.
@@ -52,7 +65,7 @@ fn remove(value: &mut Value, path: &str) {
 /// sequentially. Empty if the pod was not injected.
 pub fn injected_paths(pod: &Value) -> Vec<String> {
     let pod = PodView::new(pod);
-    if pod.recorded_policy().is_none() || pod.sidecar().is_some_and(|sidecar| !mounts_config(sidecar)) {
+    if !is_injected(&pod) {
         return Vec::new();
     }
     let is_injected_volume = |item: &Value| INJECTED_VOLUMES.contains(&name(item));

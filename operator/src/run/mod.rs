@@ -43,6 +43,7 @@ use crate::{
     controller::{
         self, OperatorInstallation, PlanContext, Reconciler,
         lease::LeaderElector,
+        service_graph::ServiceGraph,
         status_page::{CertificateExpiry, StatusPage},
     },
     errors::format_error_chain,
@@ -349,6 +350,7 @@ impl OperatorBuilder {
             leader_gauge: self.leader_gauge.clone(),
             certificates,
             replica_name: self.args.pod_name.clone(),
+            graph: ServiceGraph::new(self.client.clone(), Arc::clone(&self.index)),
         }
     }
 
@@ -492,6 +494,7 @@ fn load_settings(args: &RunArgs) -> InjectSettings {
         image_pull_secrets: args.sidecar_image_pull_secrets.clone(),
         bounds: args.bounds.clone().into(),
         excluded_namespaces: args.excluded_namespaces.clone(),
+        node_agent: args.node_agent,
         ..InjectSettings::new(&*args.sidecar_image, &*args.namespace)
     };
     let resolv_conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();

@@ -50,6 +50,7 @@ impl Fixture {
             namespace: "analytics".to_owned(),
             sidecar_image: "sidecar:test".to_owned(),
             mode: AutoMode::Native,
+            node_agent: false,
         };
         Self { directory, args }
     }
@@ -91,6 +92,36 @@ fn count_sidecars(manifest: &str) -> usize {
         current + nested
     }
     documents::parse(manifest).unwrap().iter().map(|document| count(&document.value)).sum()
+}
+
+#[test]
+fn uninject_restores_rewritten_probes() {
+    let policy = "apiVersion: sidecar.io/v1alpha1\nkind: SidecarPolicy\nmetadata: {name: data}\n\
+                  spec: {capture: Redirect, mesh: {mode: Strict}}\n";
+    let manifest = "\
+kind: Pod
+metadata:
+  name: web
+  annotations:
+    sidecar.io/inject: \"true\"
+spec:
+  containers:
+  # The application.
+  - name: app
+    readinessProbe:
+      periodSeconds: 3
+      tcpSocket:
+        port: 8080
+";
+    let inject = |manifest: &str| {
+        let mut fixture = Fixture::new(manifest).with_policy(policy);
+        fixture.args.node_agent = true;
+        fixture.inject().unwrap().0
+    };
+    let injected = inject(manifest);
+    assert!(injected.contains("path: /probe/app/readinessProbe") && injected.contains("--wait"), "{injected}");
+    assert_eq!(inject(&injected), injected);
+    assert_eq!(uninject_text(&injected), manifest);
 }
 
 #[test]

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use crds::{
     config::Transport,
-    names::{ADMIN_PORT, KV_PEERS_PORT, SIDECAR_CONTAINER, annotations},
+    names::{
+        ADMIN_PORT, KV_PEERS_PORT, MESH_REDIRECT_PORT, MESH_TUNNEL_PORT, SIDECAR_CONTAINER, annotations,
+    },
     policy::SidecarPolicySpec,
 };
 use serde_json::Value;
@@ -17,6 +19,7 @@ use super::{
 };
 use crate::inject::{
     conflict,
+    mesh::probes::declared_probes,
     placement::SidecarPlacement,
     pod::{PodView, name},
 };
@@ -156,6 +159,10 @@ fn sidecar_ports(spec: &SidecarPolicySpec) -> Vec<(u16, Transport, String)> {
     if spec.kv.is_some() {
         used_ports.push((KV_PEERS_PORT, Transport::Tcp, "the key-value store uses the port".to_owned()));
     }
+    if spec.mesh.is_some() {
+        let ports = [MESH_TUNNEL_PORT, MESH_REDIRECT_PORT];
+        used_ports.extend(ports.map(|port| (port, Transport::Tcp, "the mesh uses the port".to_owned())));
+    }
     let is_wildcard =
         |address: &crds::units::ListenAddress| address.ip().is_some_and(|ip| ip.is_unspecified());
     let listeners =
@@ -182,6 +189,10 @@ fn probe_ports(pod: &PodView<'_>) -> Vec<(u16, Transport, String)> {
                 probed.push((port, Transport::Tcp, container_port_message(name(other), port)));
             }
         }
+    }
+    for probe in declared_probes(pod).iter().filter(|probe| probe.timeout_seconds.is_some()) {
+        let container = probe.path.split('/').nth(2).unwrap_or_default();
+        probed.push((probe.port, Transport::Tcp, container_port_message(container, probe.port)));
     }
     probed
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use crds::{
     captured::{CapturedPort, INTERCEPTED_PORTS_ENV_VAR},
-    names::{SIDECAR_CONTAINER, annotations},
+    names::annotations,
 };
 use serde_json::Value;
 
@@ -21,16 +21,7 @@ pub(super) const SYSCTLS_PATH: &str = "/spec/securityContext/sysctls";
 /// Returns the JSON pointer and value of the sidecar's [`INTERCEPTED_PORTS_ENV_VAR`] environment variable, if
 /// present.
 pub(super) fn find_capture_env<'a>(pod: &PodView<'a>) -> Option<(String, &'a str)> {
-    let lists = [("initContainers", pod.init_containers()), ("containers", pod.containers())];
-    let mut containers = lists.into_iter().flat_map(|(list, containers)| {
-        containers.iter().enumerate().map(move |(index, container)| (list, index, container))
-    });
-    let (list, container, sidecar) =
-        containers.find(|(_, _, container)| name(container) == SIDECAR_CONTAINER)?;
-    let variables = sidecar.get("env")?.as_array()?;
-    let index = variables.iter().position(|variable| name(variable) == INTERCEPTED_PORTS_ENV_VAR)?;
-    let path = format!("/spec/{list}/{container}/env/{index}/value");
-    Some((path, variables[index].get("value")?.as_str()?))
+    pod.sidecar_env(INTERCEPTED_PORTS_ENV_VAR)
 }
 
 /// Returns a predicate that recognizes the `hostAliases` entries added by injection.

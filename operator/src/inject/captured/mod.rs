@@ -12,6 +12,7 @@
 
 mod blockers;
 mod detect;
+mod mesh;
 pub(crate) mod names;
 mod redirect;
 #[cfg(test)]
@@ -22,6 +23,7 @@ use std::net::Ipv4Addr;
 use crds::{
     captured::{CapturedPort, INTERCEPTED_PORTS_ENV_VAR, RedirectRule},
     json_pointer,
+    mesh::MeshCapture,
     names::annotations,
     policy::{CaptureMode, SidecarPolicySpec},
 };
@@ -30,6 +32,7 @@ use serde_json::{Value, json};
 
 pub(super) use self::detect::{host_aliases, injected_alias_matcher, injected_sysctl_path};
 pub(crate) use self::redirect::{RedirectedServices, allows_net_admin, net_admin_denied_message};
+pub(super) use self::redirect::{choose_installer, filter_open_ports, redirect_fallback_warning};
 use self::{
     blockers::PodCaptureConstraints,
     detect::{
@@ -37,9 +40,11 @@ use self::{
         unprivileged_port_start,
     },
     names::CapturedHost,
-    redirect::RedirectPortAllocator,
+    redirect::{PodRules, RedirectPortAllocator, RuleInstaller},
 };
 use super::{
+    InjectRequest, InjectSettings,
+    mesh::PodMesh,
     patch::{PatchOperation, add},
     placement::SidecarPlacement,
     pod::{PodView, is_redirect_container},
@@ -64,6 +69,8 @@ pub(super) struct HostCapturePlan {
     /// The nftables rules that the init container installs to redirect Service IPs to the sidecar.
     redirect_rules: Vec<RedirectRule>,
     redirected_services: RedirectedServices,
+    installer: RuleInstaller,
+    mesh: PodMesh,
     /// Whether a regular listener or the key-value store uses a port below 1024.
     uses_privileged_ports: bool,
     /// Whether the pod already captures a Service that does not exist yet, as during a restore from a backup.
@@ -133,34 +140,43 @@ impl BypassedHostname {
 }
 
 impl HostCapturePlan {
-    /// Plans which hostnames to route through one pod's sidecar. `domain` is the cluster domain.
+    /// Plans which hostnames to route through one pod's sidecar.
     pub(super) fn new(
-        pod: &PodView<'_>,
+        request: &InjectRequest<'_>,
         spec: &SidecarPolicySpec,
         placement: SidecarPlacement,
-        namespace: &str,
-        services: &dyn ServiceInfoSource,
-        domain: &str,
+        mesh: &PodMesh,
+        settings: &InjectSettings,
     ) -> Self {
+        let InjectRequest { namespace, services, .. } = *request;
+        let pod = &PodView::new(request.pod);
+        let domain = &settings.cluster_domain;
         let listeners = spec.listeners().filter(|listener| !listener.is_captured);
         let mut ports = listeners.map(|listener| listener.port).chain(spec.kv.as_ref().map(|kv| kv.port));
         let uses_privileged_ports = ports.any(|port| (1..FIRST_UNPRIVILEGED_PORT).contains(&port));
-        let mut plan = Self { uses_privileged_ports, ..Self::default() };
+        let installer = choose_installer(pod, namespace, services, settings);
+        let mut plan = Self {
+            uses_privileged_ports,
+            installer: installer.clone().unwrap_or_default(),
+            mesh: mesh.clone(),
+            ..Self::default()
+        };
         let names = names::captured_hosts(spec, namespace, services, domain);
-        if names.is_empty() {
+        let hosts_file_mesh = spec.mesh.as_ref().filter(|_| mesh.capture == Some(MeshCapture::HostsFile));
+        if names.is_empty() && hosts_file_mesh.is_none() {
             return plan;
         }
         let blockers = PodCaptureConstraints::new(pod, spec, placement, namespace, services);
         let mut port_allocator = None;
         if spec.capture == CaptureMode::Redirect && names.iter().any(|name| !name.cluster_ips.is_empty()) {
-            match redirect::unavailable_reason(pod, namespace, services) {
-                None => port_allocator = Some(RedirectPortAllocator::new(spec, &names, &blockers)),
-                Some(reason) => plan
-                    .warnings
-                    .push(format!("capture: Redirect has no effect, using the hosts file: {reason}")),
+            match installer {
+                Ok(_) => port_allocator = Some(RedirectPortAllocator::new(spec, &names, &blockers)),
+                // The mesh has already warned.
+                Err(_) if hosts_file_mesh.is_some() => {}
+                Err(reason) => plan.warnings.push(redirect_fallback_warning(&reason)),
             }
         }
-        for mut name in names {
+        for mut name in names.iter().cloned() {
             if is_awaited_service(pod, &name, namespace, services) {
                 plan.awaits_service = true;
             }
@@ -212,24 +228,42 @@ impl HostCapturePlan {
             plan.ports.extend(name.captured_ports());
             plan.host_aliases.push((name.loopback_address, name.aliases));
         }
+        if let Some(mesh) = hosts_file_mesh {
+            plan.add_mesh_services(request, mesh, &names, &blockers, domain);
+        }
         plan
     }
 
     /// Returns the pod annotations that record which hostnames are routed through the sidecar. An annotation
     /// whose value is `None` is not set.
-    pub(super) fn to_annotations(&self) -> [(&'static str, Option<String>); 3] {
+    pub(super) fn to_annotations(&self) -> [(&'static str, Option<String>); 4] {
         let skipped = (!self.skipped_hosts.is_empty()).then(|| serde_json::to_string(&self.skipped_hosts));
-        let redirected = self.has_redirect_rules().then(|| serde_json::to_string(&self.redirected_services));
+        let redirected =
+            (!self.redirect_rules.is_empty()).then(|| serde_json::to_string(&self.redirected_services));
+        let mesh = (self.mesh != PodMesh::default()).then(|| serde_json::to_string(&self.mesh));
         [
             (annotations::INTERCEPTED_PORTS, (!self.ports.is_empty()).then(|| self.format_captured_ports())),
             (annotations::NOT_INTERCEPTED_HOSTS, skipped.map(Result::unwrap_or_default)),
             (annotations::REDIRECTED_SERVICES, redirected.map(Result::unwrap_or_default)),
+            (annotations::MESH, mesh.map(Result::unwrap_or_default)),
         ]
+    }
+
+    /// Returns `true` if the pod is meshed, or claims to be, and its annotations differ from this plan.
+    pub(super) fn has_stale_mesh_record(&self, pod: &PodView<'_>) -> bool {
+        let recorded = |key: &str| pod.annotation(key).and_then(Value::as_str).unwrap_or_default();
+        let differs = |(key, value): (&str, Option<String>)| recorded(key) != value.unwrap_or_default();
+        (self.mesh.capture.is_some() || !recorded(annotations::MESH).is_empty())
+            && self.to_annotations().into_iter().any(differs)
     }
 
     /// Returns `true` if the pod needs the redirect init container.
     pub(super) fn has_redirect_rules(&self) -> bool {
-        !self.redirect_rules.is_empty()
+        !self.redirect_rules.is_empty() || self.mesh.capture.is_some_and(MeshCapture::redirects)
+    }
+
+    fn rules(&self) -> PodRules<'_> {
+        PodRules { installer: self.installer, redirections: &self.redirect_rules, mesh: &self.mesh }
     }
 
     fn format_captured_ports(&self) -> String {
@@ -250,17 +284,17 @@ impl HostCapturePlan {
     }
 
     /// Returns the environment variable that tells the sidecar which ports to listen on for captured
-    /// hostnames.
+    /// hostnames. A meshed pod gets it even if it is empty, so that the webhook can add the Services that
+    /// `operator inject` did not know.
     pub(super) fn captured_ports_env_var(&self) -> Option<Value> {
-        (!self.ports.is_empty())
+        (!self.ports.is_empty() || self.mesh.capture.is_some())
             .then(|| json!({"name": INTERCEPTED_PORTS_ENV_VAR, "value": self.format_captured_ports()}))
     }
 
     /// Returns the patch that inserts the redirect init container before the sidecar. The sidecar must
     /// already be the first init container.
     pub(super) fn redirect_container_patch(&self, sidecar: &Value) -> Option<PatchOperation> {
-        self.has_redirect_rules()
-            .then(|| add("/spec/initContainers/0", redirect::init_container(sidecar, &self.redirect_rules)))
+        self.has_redirect_rules().then(|| add("/spec/initContainers/0", self.rules().init_container(sidecar)))
     }
 
     /// Updates the host aliases and redirect rules of an already injected pod, for example after another
@@ -284,7 +318,7 @@ impl HostCapturePlan {
         if let Some((index, container)) =
             init_containers.find(|(_, container)| is_redirect_container(container))
         {
-            let arguments = redirect::updated_args(container, &self.redirect_rules);
+            let arguments = self.rules().updated_args(container);
             let has_changed = container.get("args") != Some(&arguments);
             patch.extend(has_changed.then(|| add(&format!("/spec/initContainers/{index}/args"), arguments)));
         }

@@ -9,11 +9,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use crds::{
     captured::CapturedPort,
     config::Transport,
-    policy::{CaptureMode, CapturedName, ServiceReference, SidecarPolicySpec},
+    policy::{CaptureMode, CapturedName, MeshSpec, ServiceReference, SidecarPolicySpec},
 };
 
 use super::{ServiceInfoSource, SkipReason};
-use crate::inject::services::{NoServices, ServiceInfo, TargetPorts};
+use crate::inject::{
+    mesh::{MeshMember, select_services},
+    services::{NoServices, ServiceInfo, TargetPorts},
+};
 
 /// Maximum number of ports per hostname. Each port costs one socket in every pod.
 const MAX_PORTS_PER_NAME: usize = 64;
@@ -130,22 +133,23 @@ pub(crate) fn is_captured_service_alias(
 ) -> bool {
     spec.capturing_listeners().any(|listener| match listener.name {
         CapturedName::Service(reference) => {
-            service_aliases(reference, namespace, domain).iter().any(|alias| alias == name)
+            let service_namespace = reference.namespace.as_deref().unwrap_or(namespace);
+            service_aliases(&reference.name, service_namespace, namespace, domain)
+                .iter()
+                .any(|alias| alias == name)
         }
         CapturedName::Hostname(..) => false,
     })
 }
 
 /// Returns all DNS names of a Service as seen from `namespace`, starting with the FQDN.
-fn service_aliases(reference: &ServiceReference, namespace: &str, domain: &str) -> Vec<String> {
-    let name = &reference.name;
-    let service_namespace = reference.namespace.as_deref().unwrap_or(namespace);
+fn service_aliases(name: &str, service_namespace: &str, namespace: &str, domain: &str) -> Vec<String> {
     let mut aliases = vec![
         service_fqdn(name, service_namespace, domain),
         format!("{name}.{service_namespace}.svc"),
         format!("{name}.{service_namespace}"),
     ];
-    aliases.extend((service_namespace == namespace).then(|| name.clone()));
+    aliases.extend((service_namespace == namespace).then(|| name.to_owned()));
     aliases
 }
 
@@ -232,6 +236,36 @@ pub(crate) fn captured_service_ports(
     names.iter().filter(is_existing_service).flat_map(CapturedHost::captured_ports).collect()
 }
 
+/// Returns the hosts for the mesh's Services that have a cluster IP. Their loopback addresses start at
+/// `first_index`.
+pub(super) fn mesh_hosts<'a>(
+    members: &'a [MeshMember],
+    namespace: &str,
+    first_index: usize,
+    domain: &str,
+) -> Vec<CapturedHost<'a>> {
+    let to_host = |(member, index): (&'a MeshMember, usize)| {
+        let MeshMember { namespace: owner, name, service } = member;
+        let address = CapturedPort::loopback_address(u16::try_from(index).unwrap_or(u16::MAX));
+        let mut host = CapturedHost::for_service(name, owner, namespace, address, domain);
+        host.add_service_ports(service, &TargetPorts::new(&NoServices, owner, name, service));
+        host
+    };
+    members.iter().filter(|member| !member.service.headless).zip(first_index..).map(to_host).collect()
+}
+
+/// Returns the short name and the ports of each Service that a mesh adds to the hosts file.
+pub(crate) fn mesh_service_ports(
+    mesh: &MeshSpec,
+    namespace: &str,
+    services: &dyn ServiceInfoSource,
+    domain: &str,
+) -> Vec<(String, Vec<CapturedPort>)> {
+    let members = select_services(mesh, namespace, services);
+    let hosts = mesh_hosts(&members, namespace, 0, domain);
+    hosts.iter().map(|host| (host.short_name.clone(), host.captured_ports().collect())).collect()
+}
+
 fn captured_host_for_service<'a>(
     reference: &'a ServiceReference,
     service_namespace: &'a str,
@@ -241,13 +275,7 @@ fn captured_host_for_service<'a>(
     domain: &str,
 ) -> CapturedHost<'a> {
     let name = reference.name.as_str();
-    let short_name =
-        if service_namespace == namespace { name.to_owned() } else { format!("{name}.{service_namespace}") };
-    let aliases = service_aliases(reference, namespace, domain);
-    let mut target = CapturedHost {
-        service: Some((name, service_namespace)),
-        ..CapturedHost::new(short_name, aliases, address)
-    };
+    let mut target = CapturedHost::for_service(name, service_namespace, namespace, address, domain);
     match services.find(namespace, service_namespace, name) {
         None => {
             target.skip_reason = Some(match services.inconclusive_lookup_reason(service_namespace) {
@@ -273,7 +301,24 @@ fn captured_host_for_service<'a>(
     target
 }
 
-impl CapturedHost<'_> {
+impl<'a> CapturedHost<'a> {
+    /// Creates the host, without ports, for a Service as seen from `namespace`.
+    fn for_service(
+        name: &'a str,
+        service_namespace: &'a str,
+        namespace: &str,
+        address: Ipv4Addr,
+        domain: &str,
+    ) -> Self {
+        let short_name = if service_namespace == namespace {
+            name.to_owned()
+        } else {
+            format!("{name}.{service_namespace}")
+        };
+        let aliases = service_aliases(name, service_namespace, namespace, domain);
+        Self { service: Some((name, service_namespace)), ..Self::new(short_name, aliases, address) }
+    }
+
     fn new(short_name: String, aliases: Vec<String>, address: Ipv4Addr) -> Self {
         Self {
             short_name,

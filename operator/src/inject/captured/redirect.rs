@@ -1,5 +1,8 @@
 //! Redirect mode: an init container installs nftables rules that redirect a Service's IPs to the sidecar. The
 //! sidecar listens on otherwise unused ports, so the application can still bind the Service's port numbers.
+//!
+//! In a meshed pod, further rules redirect all other TCP connections and may filter inbound ones. Where
+//! `NET_ADMIN` is forbidden, the node agent installs the rules and the init container only waits for them.
 
 use std::{
     collections::BTreeMap,
@@ -9,6 +12,7 @@ use std::{
 
 use crds::{
     captured::{CapturedPort, REDIRECTED_PORTS, RedirectRule},
+    mesh::MeshCapture,
     names::{REDIRECT_CONTAINER, REDIRECT_EXEMPT_GID, labels::POD_SECURITY},
     policy::SidecarPolicySpec,
 };
@@ -16,10 +20,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{ServiceInfoSource, blockers::PodCaptureConstraints, names::CapturedHost};
-use crate::inject::pod::{PodView, REDIRECT_COMMAND, is_redirect_container, name};
+use crate::inject::{
+    InjectSettings,
+    mesh::PodMesh,
+    patch::field_ref_env,
+    pod::{PodView, REDIRECT_COMMAND, is_redirect_container, name},
+};
 
 /// The flag that names the group whose connections are not redirected.
 const EXEMPT_GROUP_FLAG: &str = "--except-group";
+/// The flag that makes the init container wait for the node agent.
+const WAIT_FLAG: &str = "--wait";
+/// The flag that names a port that the inbound filter leaves open.
+const OPEN_FLAG: &str = "--open";
 
 /// The only Pod Security Standard that lets a container add `NET_ADMIN`.
 const PRIVILEGED_STANDARD: &str = "privileged";
@@ -60,23 +73,60 @@ pub(crate) fn net_admin_denied_message(namespace: &str) -> String {
     format!("namespace {namespace} forbids NET_ADMIN with label {POD_SECURITY}")
 }
 
-/// Returns the reason, if any, why redirect mode cannot be used for this pod. An already injected pod keeps
-/// the mode that it was injected with.
-pub(super) fn unavailable_reason(
+/// Returns the warning for a pod that gets the hosts file instead of redirect rules.
+pub(in crate::inject) fn redirect_fallback_warning(reason: &str) -> String {
+    format!("capture: Redirect has no effect, using the hosts file: {reason}")
+}
+
+/// The program that installs a pod's redirect rules.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::inject) enum RuleInstaller {
+    #[default]
+    InitContainer,
+    NodeAgent,
+}
+
+/// Chooses who installs the pod's rules, or returns the reason why redirect mode cannot be used. An already
+/// injected pod keeps the mode that it was injected with.
+pub(in crate::inject) fn choose_installer(
     pod: &PodView<'_>,
     namespace: &str,
     services: &dyn ServiceInfoSource,
-) -> Option<String> {
-    if pod.init_containers().iter().any(is_redirect_container) {
-        return None;
+    settings: &InjectSettings,
+) -> Result<RuleInstaller, String> {
+    if let Some(container) = pod.init_containers().iter().find(|container| is_redirect_container(container)) {
+        let waits = container_args(container).any(|argument| argument == WAIT_FLAG);
+        return Ok(if waits { RuleInstaller::NodeAgent } else { RuleInstaller::InitContainer });
     }
     if pod.sidecar().is_some() {
-        return Some("the pod was submitted with its sidecar already injected".to_owned());
+        return Err("the pod was submitted with its sidecar already injected".to_owned());
     }
     if pod.init_containers().iter().chain(pod.containers()).any(|other| name(other) == REDIRECT_CONTAINER) {
-        return Some(format!("the pod already has a container named {REDIRECT_CONTAINER}"));
+        return Err(format!("the pod already has a container named {REDIRECT_CONTAINER}"));
     }
-    (!services.allows_net_admin(namespace)).then(|| net_admin_denied_message(namespace))
+    match services.allows_net_admin(namespace) {
+        true => Ok(RuleInstaller::InitContainer),
+        false if settings.node_agent => Ok(RuleInstaller::NodeAgent),
+        false => Err(net_admin_denied_message(namespace)),
+    }
+}
+
+/// Returns the ports that the filter of an injected pod leaves open.
+pub(in crate::inject) fn filter_open_ports(pod: &PodView<'_>) -> Vec<u16> {
+    let containers = pod.init_containers().iter().filter(|container| is_redirect_container(container));
+    containers
+        .flat_map(|container| flag_values(container, OPEN_FLAG))
+        .filter_map(|port| port.parse().ok())
+        .collect()
+}
+
+fn container_args(container: &Value) -> impl Iterator<Item = &str> {
+    container["args"].as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+fn flag_values<'a>(container: &'a Value, flag: &'a str) -> impl Iterator<Item = &'a str> {
+    let pairs = container_args(container).zip(container_args(container).skip(1));
+    pairs.filter(move |(name, _)| *name == flag).map(|(_, value)| value)
 }
 
 /// Allocates unused ports for the sidecar to accept redirected connections on.
@@ -119,43 +169,65 @@ impl RedirectPortAllocator {
     }
 }
 
-/// Builds the init container that installs the redirect rules. It uses the sidecar's image and resources, so
-/// it does not increase the pod's resource requests.
-pub(super) fn init_container(sidecar: &Value, redirections: &[RedirectRule]) -> Value {
-    let exempt_gid = sidecar["securityContext"]["runAsGroup"].to_string();
-    json!({
-        "name": REDIRECT_CONTAINER,
-        "image": sidecar["image"],
-        "imagePullPolicy": sidecar["imagePullPolicy"],
-        "args": init_container_args(exempt_gid, redirections),
-        "resources": sidecar["resources"],
-        // Kubernetes grants added capabilities only to root.
-        "securityContext": {
-            "allowPrivilegeEscalation": false,
-            "capabilities": {"add": ["NET_ADMIN"], "drop": ["ALL"]},
-            "privileged": false,
-            "readOnlyRootFilesystem": true,
-            "runAsGroup": 0,
-            "runAsNonRoot": false,
-            "runAsUser": 0,
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
-        "terminationMessagePolicy": "FallbackToLogsOnError",
-    })
+/// The rules that a pod needs, and who installs them.
+pub(super) struct PodRules<'a> {
+    pub(super) installer: RuleInstaller,
+    pub(super) redirections: &'a [RedirectRule],
+    pub(super) mesh: &'a PodMesh,
 }
 
-/// Returns the arguments of an existing init container with new rules. The exempt group stays the same,
-/// because the sidecar's group does.
-pub(super) fn updated_args(container: &Value, redirections: &[RedirectRule]) -> Value {
-    let arguments = container["args"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let exempt_gid = arguments.skip_while(|argument| *argument != EXEMPT_GROUP_FLAG).nth(1);
-    init_container_args(
-        exempt_gid.map_or_else(|| REDIRECT_EXEMPT_GID.to_string(), str::to_owned),
-        redirections,
-    )
-}
+impl PodRules<'_> {
+    /// Builds the init container that installs or awaits the rules. It uses the sidecar's image and resources,
+    /// so it does not increase the pod's resource requests.
+    pub(super) fn init_container(&self, sidecar: &Value) -> Value {
+        let exempt_gid = sidecar["securityContext"]["runAsGroup"].to_string();
+        let mut container = json!({
+            "name": REDIRECT_CONTAINER,
+            "image": sidecar["image"],
+            "imagePullPolicy": sidecar["imagePullPolicy"],
+            "args": self.args(exempt_gid),
+            "resources": sidecar["resources"],
+            // Kubernetes grants added capabilities only to root.
+            "securityContext": {
+                "allowPrivilegeEscalation": false,
+                "capabilities": {"add": ["NET_ADMIN"], "drop": ["ALL"]},
+                "privileged": false,
+                "readOnlyRootFilesystem": true,
+                "runAsGroup": 0,
+                "runAsNonRoot": false,
+                "runAsUser": 0,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+        });
+        if self.installer == RuleInstaller::NodeAgent {
+            container["securityContext"] = sidecar["securityContext"].clone();
+            // The agent reads these to know which pod to fetch.
+            container["env"] = json!([
+                field_ref_env("POD_NAME", "metadata.name"),
+                field_ref_env("POD_NAMESPACE", "metadata.namespace"),
+            ]);
+        }
+        container
+    }
 
-fn init_container_args(exempt_gid: String, redirections: &[RedirectRule]) -> Value {
-    let command = [REDIRECT_COMMAND.to_owned(), EXEMPT_GROUP_FLAG.to_owned(), exempt_gid];
-    command.into_iter().chain(redirections.iter().map(RedirectRule::to_string)).collect()
+    /// Returns the arguments of an existing init container with new rules. The exempt group stays the same,
+    /// because the sidecar's group does.
+    pub(super) fn updated_args(&self, container: &Value) -> Value {
+        let exempt_gid = flag_values(container, EXEMPT_GROUP_FLAG).next();
+        self.args(exempt_gid.map_or_else(|| REDIRECT_EXEMPT_GID.to_string(), str::to_owned))
+    }
+
+    fn args(&self, exempt_gid: String) -> Value {
+        let command = [REDIRECT_COMMAND.to_owned(), EXEMPT_GROUP_FLAG.to_owned(), exempt_gid];
+        let flags = [
+            (self.installer == RuleInstaller::NodeAgent).then_some(WAIT_FLAG),
+            self.mesh.capture.is_some_and(MeshCapture::redirects).then_some("--all-tcp"),
+            (self.mesh.capture == Some(MeshCapture::Filtered)).then_some("--filter"),
+        ];
+        let flags = flags.into_iter().flatten().map(str::to_owned);
+        let open = self.mesh.open.iter().flat_map(|port| [OPEN_FLAG.to_owned(), port.to_string()]);
+        let redirections = self.redirections.iter().map(RedirectRule::to_string);
+        command.into_iter().chain(flags).chain(open).chain(redirections).collect()
+    }
 }

@@ -5,6 +5,7 @@ mod credentials;
 mod edge_cases;
 mod files;
 mod golden;
+mod mesh;
 mod openshift;
 mod opt_in;
 mod overrides;

@@ -1,0 +1,442 @@
+//! Tests for pods whose policy has a mesh.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crds::{
+    mesh::{MeshCapture, RewrittenProbe},
+    names::annotations,
+    policy::SidecarPolicy,
+};
+use serde_json::{Value, json};
+
+use super::{NATIVE, apply_patch, policy, settings};
+use crate::inject::{
+    InjectDecision, InjectRequest, InjectSettings,
+    captured::{BypassedHostname, SkipReason},
+    inject,
+    mesh::PodMesh,
+    mesh_drift::MeshDrift,
+    pod::PodView,
+    services::{ServiceInfo, ServiceInfoSource},
+    template::acceptable_template_hashes,
+    uninject::without_sidecar,
+};
+
+/// The policies and Services that a pod in the namespace `analytics` is admitted with.
+struct Cluster {
+    policies: Vec<Arc<SidecarPolicy>>,
+    services: BTreeMap<(String, String), Arc<ServiceInfo>>,
+    is_restricted: bool,
+    settings: InjectSettings,
+}
+
+impl ServiceInfoSource for Cluster {
+    fn find(&self, _: &str, namespace: &str, name: &str) -> Option<Arc<ServiceInfo>> {
+        self.services.get(&(namespace.to_owned(), name.to_owned())).cloned()
+    }
+
+    fn may_use(&self, _: &str, namespace: &str) -> bool {
+        namespace != "private"
+    }
+
+    fn list_in_namespace(&self, namespace: &str) -> Vec<(String, Arc<ServiceInfo>)> {
+        let listed = self.services.iter().filter(|((owner, _), _)| owner == namespace);
+        listed.map(|((_, name), service)| (name.clone(), Arc::clone(service))).collect()
+    }
+
+    fn allows_net_admin(&self, _: &str) -> bool {
+        !self.is_restricted
+    }
+}
+
+impl Cluster {
+    fn new(spec: Value) -> Self {
+        let policies = vec![policy("data", spec)];
+        let mut cluster =
+            Self { policies, services: BTreeMap::new(), is_restricted: false, settings: settings() };
+        let ports = json!([{"port": 80, "targetPort": "http"}]);
+        cluster.add_service("analytics/web", json!({"selector": {"app": "web"}, "ports": ports}));
+        cluster.add_simple_service("analytics/cart", &[7070]);
+        cluster
+    }
+
+    fn add_service(&mut self, name: &str, spec: Value) {
+        let (namespace, name) = name.split_once('/').unwrap();
+        let service = ServiceInfo::parse(serde_json::from_value(json!({"spec": spec})).unwrap()).unwrap();
+        self.services.insert((namespace.to_owned(), name.to_owned()), Arc::new(service));
+    }
+
+    fn add_simple_service(&mut self, name: &str, ports: &[u16]) {
+        let ports: Vec<Value> = ports.iter().map(|port| json!({"port": port})).collect();
+        self.add_service(
+            name,
+            json!({"selector": {"app": "other"}, "clusterIPs": ["10.96.0.9"], "ports": ports}),
+        );
+    }
+
+    fn decide(&self, pod: &Value, uid: &str) -> InjectDecision {
+        let request = InjectRequest {
+            pod,
+            namespace: "analytics",
+            claim_templates: &[],
+            namespace_opted_in: false,
+            uid,
+            services: self,
+        };
+        inject(&request, &self.policies, NATIVE, &self.settings)
+    }
+
+    /// Returns the admitted pod and the warnings, and checks that a reinvocation changes nothing.
+    fn admit(&self, pod: &Value) -> (Value, Vec<String>) {
+        let decision = self.decide(pod, "first");
+        let InjectDecision::Inject { patch, warnings, .. } = decision else { panic!("{decision:?}") };
+        let injected = apply_patch(pod, &patch);
+        let again = self.decide(&injected, "second");
+        assert!(matches!(&again, InjectDecision::Inject { patch, .. } if patch.is_empty()), "{again:?}");
+        (injected, warnings)
+    }
+
+    fn denial(&self, pod: &Value) -> String {
+        match self.decide(pod, "") {
+            InjectDecision::Deny { error } => error.to_string(),
+            other => panic!("not denied: {other:?}"),
+        }
+    }
+
+    fn is_outdated(&self, pod: &Value) -> bool {
+        let recorded = PodView::new(pod).annotations().unwrap();
+        let policy = &self.policies[0];
+        let hashes = acceptable_template_hashes(policy, &recorded, NATIVE, &self.settings).unwrap();
+        !hashes.contains(&recorded[annotations::SIDECAR_TEMPLATE_HASH])
+            || MeshDrift::new(&policy.spec, "analytics", self, &self.settings).is_outdated(&recorded)
+    }
+}
+
+fn web_pod() -> Value {
+    let mut pod = super::pod(&[]);
+    pod["metadata"]["name"] = "web-0".into();
+    pod["metadata"]["labels"] = json!({"app": "web"});
+    pod["spec"]["containers"][0]["ports"] = json!([{"name": "http", "containerPort": 8080}]);
+    pod
+}
+
+fn strict() -> Value {
+    let open = json!([{"ports": [9090]}, {"to": ["other"], "ports": [1]}]);
+    json!({"capture": "Redirect", "mesh": {"mode": "Strict", "open": open}})
+}
+
+fn env<'a>(pod: &'a Value, name: &str) -> Option<&'a str> {
+    PodView::new(pod).sidecar_env(name).map(|(_, value)| value)
+}
+
+fn record(pod: &Value) -> PodMesh {
+    PodMesh::from_annotations(&PodView::new(pod).annotations().unwrap())
+}
+
+fn bypassed(pod: &Value) -> Vec<(String, SkipReason)> {
+    let text =
+        pod["metadata"]["annotations"][annotations::NOT_INTERCEPTED_HOSTS].as_str().unwrap_or_default();
+    BypassedHostname::parse_list(text).into_iter().map(|host| (host.name, host.reason)).collect()
+}
+
+fn redirect_args(pod: &Value) -> String {
+    let arguments = pod["spec"]["initContainers"][0]["args"].as_array().unwrap();
+    arguments.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
+}
+
+fn add_container(pod: &mut Value, container: Value) {
+    pod["spec"]["containers"].as_array_mut().unwrap().push(container);
+}
+
+#[test]
+fn hosts_file_captures_selected_services() {
+    let mesh = json!({"namespaces": ["pay", "private"], "exclude": ["legacy", "pay/old"]});
+    let tcp = json!([{"name": "cart", "service": {"name": "cart", "port": 7070}}]);
+    let mut cluster = Cluster::new(json!({"mesh": mesh, "tcp": tcp}));
+    for name in ["analytics/legacy", "pay/legacy", "pay/old", "private/db", "unlisted/db"] {
+        cluster.add_simple_service(name, &[5432]);
+    }
+    cluster.add_simple_service("analytics/peers", &[15471]);
+    cluster.add_service("analytics/manual", json!({"ports": [{"port": 1}]}));
+    cluster.add_service(
+        "analytics/db",
+        json!({"clusterIP": "None", "selector": {"a": "b"}, "ports": [{"port": 1}]}),
+    );
+    let (pod, warnings) = cluster.admit(&web_pod());
+    assert_eq!(warnings, [""; 0]);
+    let expected = "127.80.0.1:7070=cart.analytics.svc.cluster.local,127.80.0.3:80=web.analytics.svc.cluster.local,\
+                    127.80.0.4:5432=legacy.pay.svc.cluster.local";
+    assert_eq!(env(&pod, "SIDECAR_CAPTURED"), Some(expected));
+    assert_eq!(pod["spec"]["hostAliases"][1]["hostnames"][3], "web");
+    assert_eq!(env(&pod, "SIDECAR_MESH"), Some("HostsFile"));
+    assert_eq!(env(&pod, "SIDECAR_MESH_PORTS"), Some("8080=web:80"));
+    assert!(env(&pod, "SIDECAR_POD_UID").is_some());
+    assert!(!cluster.is_outdated(&pod));
+    assert_eq!(without_sidecar(&pod), web_pod());
+}
+
+#[test]
+fn port_clashes_share_one_warning() {
+    let mut cluster = Cluster::new(json!({"mesh": {}}));
+    for name in ["a", "b", "c", "d"] {
+        cluster.add_simple_service(&format!("analytics/{name}"), &[8080]);
+    }
+    let (pod, warnings) = cluster.admit(&web_pod());
+    let expected =
+        "without capture: Redirect, these calls bypass the mesh: a:8080, b:8080, c:8080 and 1 more";
+    assert_eq!(warnings, [expected]);
+    assert_eq!(bypassed(&pod)[3], ("d:8080".to_owned(), SkipReason::PortInUse));
+    assert!(!cluster.is_outdated(&pod));
+}
+
+#[test]
+fn hosts_file_has_limited_size() {
+    let mut cluster = Cluster::new(json!({"mesh": {}}));
+    (0..600).for_each(|index| cluster.add_simple_service(&format!("analytics/s{index}"), &[81]));
+    let (pod, _) = cluster.admit(&web_pod());
+    assert_eq!(env(&pod, "SIDECAR_CAPTURED").unwrap().split(',').count(), 256);
+    assert_eq!((bypassed(&pod).len(), bypassed(&pod)[0].1), (256, SkipReason::TooManyPorts));
+    assert!(record(&pod).truncated && !cluster.is_outdated(&pod));
+}
+
+#[test]
+fn redirect_needs_no_services() {
+    let (pod, warnings) = Cluster::new(json!({"capture": "Redirect", "mesh": {}})).admit(&web_pod());
+    assert_eq!(warnings, [""; 0]);
+    assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --all-tcp");
+    assert_eq!(pod["spec"]["initContainers"][1]["securityContext"]["runAsGroup"], 15470);
+    assert_eq!((env(&pod, "SIDECAR_MESH"), &pod["spec"]["hostAliases"]), (Some("Redirect"), &Value::Null));
+    assert_eq!(without_sidecar(&pod), web_pod());
+}
+
+#[test]
+fn filter_follows_service_account() {
+    let cluster = Cluster::new(strict());
+    let (mut pod, _) = cluster.admit(&web_pod());
+    assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --all-tcp --filter --open 9090");
+    assert_eq!(pod["metadata"]["annotations"][annotations::MESH], r#"{"capture":"Filtered","open":[9090]}"#);
+    pod["spec"]["serviceAccountName"] = "other".into();
+    let (pod, _) = cluster.admit(&pod);
+    assert!(redirect_args(&pod).ends_with("--open 1 --open 9090"));
+    assert_eq!(record(&pod).open, [1, 9090]);
+}
+
+#[test]
+fn restricted_namespace_needs_node_agent() {
+    let mut permissive =
+        Cluster { is_restricted: true, ..Cluster::new(json!({"capture": "Redirect", "mesh": {}})) };
+    let (pod, warnings) = permissive.admit(&web_pod());
+    assert!(matches!(&warnings[..], [warning] if warning.contains("using the hosts file")), "{warnings:?}");
+    assert_eq!(record(&pod).capture, Some(MeshCapture::HostsFile));
+    assert!(!permissive.is_outdated(&pod), "a new pod would be no different");
+    permissive.settings.node_agent = true;
+    assert!(permissive.is_outdated(&pod));
+
+    let mut cluster = Cluster { is_restricted: true, ..Cluster::new(strict()) };
+    assert!(cluster.denial(&web_pod()).contains("forbids NET_ADMIN"));
+    cluster.settings.node_agent = true;
+    let (pod, _) = cluster.admit(&web_pod());
+    assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --wait --all-tcp --filter --open 9090");
+    let containers = &pod["spec"]["initContainers"];
+    assert_eq!(containers[0]["securityContext"], containers[1]["securityContext"]);
+}
+
+#[test]
+fn node_agent_serves_written_listeners() {
+    let tcp = json!([{"name": "cart", "service": {"name": "cart", "port": 7070}}]);
+    let mut cluster =
+        Cluster { is_restricted: true, ..Cluster::new(json!({"capture": "Redirect", "tcp": tcp})) };
+    cluster.settings.node_agent = true;
+    let (pod, _) = cluster.admit(&web_pod());
+    assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --wait 10.96.0.9:7070=127.80.0.1:15480");
+}
+
+#[test]
+fn unsuitable_pod_is_not_meshed() {
+    let mut regular = web_pod();
+    regular["metadata"]["annotations"][annotations::MODE] = "Container".into();
+    let with_container = |container| {
+        let mut pod = web_pod();
+        add_container(&mut pod, container);
+        pod
+    };
+    for (original, reason) in [
+        (regular, "native sidecar"),
+        (with_container(json!({"name": "linkerd-proxy"})), "another mesh"),
+        (with_container(json!({"name": "a", "ports": [{"containerPort": 15472}]})), "port 15472"),
+        (with_container(json!({"name": "a", "ports": [{"containerPort": 15473}]})), "port 15473"),
+    ] {
+        let cluster = Cluster::new(json!({"capture": "Redirect", "mesh": {}}));
+        let (pod, warnings) = cluster.admit(&original);
+        assert!(
+            matches!(&warnings[..], [warning] if warning.contains(reason) && warning.len() <= 120),
+            "{warnings:?}"
+        );
+        assert_eq!((env(&pod, "SIDECAR_MESH"), record(&pod).capture), (None, None));
+        assert!(!cluster.is_outdated(&pod));
+        assert!(Cluster::new(strict()).denial(&original).contains(reason));
+    }
+}
+
+#[test]
+fn proxy_added_by_later_webhook_removes_mesh() {
+    let add_proxy = |cluster: &Cluster| {
+        let (mut pod, _) = cluster.admit(&web_pod());
+        add_container(&mut pod, json!({"name": "istio-proxy"}));
+        pod
+    };
+    let cluster = Cluster::new(json!({"capture": "Redirect", "mesh": {}}));
+    let (pod, warnings) = cluster.admit(&add_proxy(&cluster));
+    assert!(warnings[0].contains("another mesh"), "{warnings:?}");
+    assert_eq!(
+        (env(&pod, "SIDECAR_MESH"), pod["spec"]["initContainers"].as_array().unwrap().len()),
+        (None, 1)
+    );
+    let cluster = Cluster::new(strict());
+    assert!(cluster.denial(&add_proxy(&cluster)).contains("another mesh"));
+}
+
+#[test]
+fn restored_pod_keeps_missing_services() {
+    let mut cluster = Cluster::new(json!({"mesh": {}}));
+    let (pod, _) = cluster.admit(&web_pod());
+    cluster.services.clear();
+    assert_eq!(cluster.admit(&pod).0, pod);
+}
+
+#[test]
+fn webhook_completes_offline_injection() {
+    let cluster = Cluster::new(json!({"mesh": {}}));
+    let offline = Cluster { services: BTreeMap::new(), ..Cluster::new(json!({"mesh": {}})) };
+    let (pod, _) = cluster.admit(&offline.admit(&web_pod()).0);
+    assert_eq!(pod["spec"]["hostAliases"].as_array().unwrap().len(), 2);
+    assert_eq!(env(&pod, "SIDECAR_MESH_PORTS"), Some("8080=web:80"));
+    assert!(!cluster.is_outdated(&pod));
+}
+
+#[test]
+fn copied_annotation_is_cleared() {
+    let mut pod = web_pod();
+    pod["metadata"]["annotations"][annotations::MESH] = r#"{"capture":"Filtered"}"#.into();
+    assert_eq!(record(&Cluster::new(json!({})).admit(&pod).0), PodMesh::default());
+}
+
+#[test]
+fn combined_mesh_keeps_its_capture() {
+    let mut cluster = Cluster::new(json!({}));
+    let mut platform = strict();
+    platform["combine"] = true.into();
+    cluster.policies.extend([policy("a", platform), policy("b", json!({"combine": true, "mesh": {}}))]);
+    let (pod, warnings) = cluster.admit(&web_pod());
+    assert_eq!(record(&pod).capture, Some(MeshCapture::Filtered));
+    assert!(warnings.iter().any(|warning| warning.contains("policy b is skipped")), "{warnings:?}");
+}
+
+#[test]
+fn only_fixed_settings_make_pods_outdated() {
+    let edit = |key: &str, value: Value| {
+        let mut spec = strict();
+        spec["mesh"][key] = value;
+        spec
+    };
+    for (before, after, expected) in [
+        (json!({}), json!({"mesh": {}}), true),
+        (json!({"mesh": {}}), json!({}), true),
+        (json!({"mesh": {}}), json!({"capture": "Redirect", "mesh": {}}), true),
+        (json!({"mesh": {}}), json!({"mesh": {"mode": "Strict", "open": [{"ports": [1]}]}}), false),
+        (json!({"mesh": {"exclude": ["cart"]}}), json!({"mesh": {}}), true),
+        (strict(), edit("mode", json!("Permissive")), true),
+        (strict(), edit("open", json!([])), true),
+        (strict(), edit("open", json!([{"ports": [9090]}])), false),
+        (strict(), edit("allow", json!([{"to": ["*"], "from": []}])), false),
+    ] {
+        let (pod, _) = Cluster::new(before.clone()).admit(&web_pod());
+        assert_eq!(Cluster::new(after.clone()).is_outdated(&pod), expected, "{before} to {after}");
+    }
+}
+
+#[test]
+fn new_service_outdates_only_hosts_file() {
+    for (spec, expected) in [(json!({"mesh": {}}), true), (strict(), false), (json!({}), false)] {
+        for service in ["analytics/new", "analytics/cart"] {
+            let mut cluster = Cluster::new(spec.clone());
+            let (pod, _) = cluster.admit(&web_pod());
+            cluster.add_simple_service(service, &[7070, 7071]);
+            assert_eq!(cluster.is_outdated(&pod), expected, "{spec} {service}");
+        }
+    }
+}
+
+fn probed_pod() -> Value {
+    let mut pod = web_pod();
+    let app = &mut pod["spec"]["containers"][0];
+    let headers = json!([{"name": "A", "value": "$(POD_IP)$$"}]);
+    app["readinessProbe"] =
+        json!({"httpGet": {"port": "http", "scheme": "HTTPS", "httpHeaders": headers}, "timeoutSeconds": 9});
+    app["livenessProbe"] = json!({"grpc": {"port": 50051}});
+    app["startupProbe"] = json!({"httpGet": {"port": 9090}});
+    app["lifecycle"] = json!({
+        "preStop": {"httpGet": {"port": 8080, "path": "/stop"}},
+        "postStart": {"httpGet": {"port": 80, "host": "example.test"}},
+    });
+    pod["spec"]["initContainers"] = json!([{
+        "name": "db", "restartPolicy": "Always",
+        "startupProbe": {"tcpSocket": {"port": 5432}}, "livenessProbe": {"exec": {"command": ["true"]}},
+    }]);
+    pod
+}
+
+fn declared_probes(pod: &Value) -> Vec<RewrittenProbe> {
+    serde_json::from_str(env(pod, "SIDECAR_PROBES").unwrap()).unwrap()
+}
+
+#[test]
+fn rewrites_probes_of_closed_ports() {
+    let (pod, _) = Cluster::new(strict()).admit(&probed_pod());
+    let declared: Vec<_> =
+        declared_probes(&pod).iter().map(|probe| (probe.port, probe.timeout_seconds)).collect();
+    assert_eq!(declared, [(5432, Some(1)), (8080, Some(9)), (50051, Some(1)), (8080, None)]);
+    let handler = json!({"path": "/probe/app/readinessProbe", "port": 15470, "scheme": "HTTP"});
+    assert_eq!(
+        pod["spec"]["containers"][0]["readinessProbe"],
+        json!({"httpGet": handler, "timeoutSeconds": 9})
+    );
+    assert!(!env(&pod, "SIDECAR_PROBES").unwrap().contains('$'));
+    assert_eq!(without_sidecar(&pod), probed_pod());
+
+    let (pod, _) = Cluster::new(json!({"capture": "Redirect", "mesh": {}})).admit(&probed_pod());
+    assert_eq!(pod["spec"]["containers"], probed_pod()["spec"]["containers"], "there is no filter");
+}
+
+#[test]
+fn hook_path_differs_between_pods() {
+    let hook_path = |uid| {
+        let InjectDecision::Inject { patch, .. } = Cluster::new(strict()).decide(&probed_pod(), uid) else {
+            panic!()
+        };
+        declared_probes(&apply_patch(&probed_pod(), &patch)).pop().unwrap().path
+    };
+    assert_ne!(hook_path("a"), hook_path("b"));
+}
+
+#[test]
+fn reinvocation_rewrites_new_probes() {
+    let cluster = Cluster::new(strict());
+    let (mut pod, _) = cluster.admit(&web_pod());
+    let probe = json!({"tcpSocket": {"port": 8200}});
+    add_container(&mut pod, json!({"name": "late", "livenessProbe": probe}));
+    let early =
+        json!({"name": "early", "restartPolicy": "Always", "startupProbe": probe, "readinessProbe": probe});
+    pod["spec"]["initContainers"].as_array_mut().unwrap().insert(0, early);
+    let paths: Vec<String> =
+        declared_probes(&cluster.admit(&pod).0).into_iter().map(|probe| probe.path).collect();
+    assert_eq!(paths, ["/probe/early/readinessProbe", "/probe/late/livenessProbe"]);
+}
+
+#[test]
+fn rewritten_probe_still_reserves_its_port() {
+    let mut spec = strict();
+    spec["tcp"] = json!([{"name": "db", "hostnames": ["db.example.test"], "port": 5432}]);
+    let (pod, _) = Cluster::new(spec).admit(&probed_pod());
+    assert_eq!(bypassed(&pod), [("db.example.test:5432".to_owned(), SkipReason::PortInUse)]);
+}
