@@ -136,6 +136,14 @@ relay:
   # extra memory for all EndpointSlices in the cluster and for one connection per sidecar (see `docs/cluster.md`).
   enabled: false
 
+nodeAgent:
+  # Run a privileged DaemonSet that installs the rules of `capture: Redirect` for pods in namespaces that enforce the
+  # baseline or restricted Pod Security Standard. The release namespace must allow privileged pods. After disabling it,
+  # recreate the pods that used it.
+  enabled: false
+  # Priority class of the node agent's pods. Pods that need the agent cannot start on a node without it.
+  priorityClassName: system-node-critical
+
 flowSchema:
   # Create a FlowSchema that gives the operator's leader election the same API priority as the built-in controllers'. If
   # `false`, the leader can lose its lease when the API server is overloaded, which delays policy changes.

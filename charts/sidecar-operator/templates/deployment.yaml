@@ -92,6 +92,9 @@ spec:
         {{- if (.Values.eviction).enabled }}
         - --evict
         {{- end }}
+        {{- if (.Values.nodeAgent).enabled }}
+        - --node-agent
+        {{- end }}
         - --webhook-address=[::]:{{ .Values.webhook.port }}
         - --admin-address=[::]:{{ include "sidecar-operator.metricsPort" . }}
         {{- if (.Values.monitoring.authentication).enabled }}
