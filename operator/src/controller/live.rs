@@ -80,12 +80,16 @@ fn pollable_ip(pod: Pod, policy: &ObjectKey) -> Option<(String, IpAddr)> {
     let belongs_to_policy = annotations.get(INJECTED_POLICY).is_some_and(|name| *name == policy.name);
     let host_network = pod.spec.and_then(|spec| spec.host_network).unwrap_or_default();
     let address: IpAddr = pod.status?.pod_ip?.parse().ok()?;
+    (belongs_to_policy && !host_network && is_pod_address(address)).then_some((pod.metadata.uid?, address))
+}
+
+/// Returns `false` for node-local addresses, which the operator never polls.
+pub(super) fn is_pod_address(address: IpAddr) -> bool {
     let link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
-    let is_pod_ip = !host_network && !link_local && !address.is_loopback() && !address.is_unspecified();
-    (belongs_to_policy && is_pod_ip).then_some((pod.metadata.uid?, address))
+    !link_local && !address.is_loopback() && !address.is_unspecified()
 }
 
 /// Reads the policy's currently applied configuration. Returns `None` if there is none, or if this release

@@ -17,6 +17,7 @@ mod plan;
 mod service_manager;
 mod signals;
 pub(crate) mod status_socket;
+pub(crate) mod tap;
 
 use std::{
     fmt, io,
@@ -220,7 +221,7 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     let state = Arc::new(StateDir::new(options.state_dir.clone()));
     state.create_dir();
     if let Some(directory) = &options.state_dir {
-        let hooks = hooks::serve(directory.clone(), leave.clone(), health.clone());
+        let hooks = hooks::serve(directory.clone(), leave.clone(), health.clone(), log_writer.tap().clone());
         tasks.spawn(stop.clone().run_until_cancelled_owned(hooks));
     }
     let identity = build_identity_manager(&options, &mut registry, &tls, dns.clone());
