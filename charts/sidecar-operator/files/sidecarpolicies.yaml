@@ -3704,6 +3704,122 @@ spec:
                   rule: '!(self.port in [15470, 15471])'
                 - message: maxSize must be 4Mi to 64Gi
                   rule: quantity(string(self.maxSize)).compareTo(quantity('4Mi')) >= 0 && quantity(string(self.maxSize)).compareTo(quantity('64Gi')) <= 0
+              mesh:
+                description: |-
+                  Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between
+                  pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they
+                  capture. Affects only new pods.
+                nullable: true
+                properties:
+                  allow:
+                    description: |-
+                      The callers that each ServiceAccount admits. An account that no rule names in `to` admits every
+                      identity.
+                    items:
+                      description: Allows some ServiceAccounts to call others.
+                      properties:
+                        from:
+                          description: The callers. An empty list admits nobody.
+                          items:
+                            description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
+                            maxLength: 317
+                            pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        ports:
+                          description: Container ports that the callers may reach. Defaults to all ports.
+                          items:
+                            maximum: 65535.0
+                            minimum: 1.0
+                            type: integer
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        to:
+                          description: Names of the ServiceAccounts in this namespace whose pods are called, or `*` for all of them.
+                          items:
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            type: string
+                          maxItems: 64
+                          minItems: 1
+                          type: array
+                          x-kubernetes-list-type: atomic
+                      required:
+                      - from
+                      - to
+                      type: object
+                    maxItems: 128
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  exclude:
+                    description: Services that are called directly and in plaintext, as `NAME` or `NAMESPACE/NAME`.
+                    items:
+                      maxLength: 127
+                      minLength: 1
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: set
+                  mode:
+                    description: |-
+                      Permissive uses mutual TLS wherever both pods have a sidecar, and only counts the calls that `allow`
+                      would deny. Strict never sends plaintext to the mesh's Services and enforces `allow`. With
+                      `capture: Redirect`, Strict also closes the plaintext ports of new pods. Defaults to `Permissive`.
+                    enum:
+                    - Permissive
+                    - Strict
+                    type: string
+                  namespaces:
+                    description: |-
+                      Other namespaces whose Services are captured too. Each must export its Services to this namespace
+                      with the `sidecar.io/export-to` annotation.
+                    items:
+                      maxLength: 63
+                      minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-list-type: set
+                  open:
+                    description: |-
+                      Ports that accept every caller, even in plaintext, such as those for an ingress controller or
+                      Prometheus.
+                    items:
+                      description: Opens ports to every caller.
+                      properties:
+                        ports:
+                          description: Container ports to open.
+                          items:
+                            maximum: 65535.0
+                            minimum: 1.0
+                            type: integer
+                          maxItems: 64
+                          minItems: 1
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        to:
+                          description: Names of the ServiceAccounts in this namespace whose pods open the ports. Defaults to all accounts.
+                          items:
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: atomic
+                      required:
+                      - ports
+                      type: object
+                    maxItems: 128
+                    type: array
+                    x-kubernetes-list-type: atomic
+                type: object
               podSelector:
                 default: {}
                 description: Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace.
@@ -5580,6 +5696,14 @@ spec:
               rule: '!has(self.kv) || !has(self.injection.resources.limits.memory) || quantity(string(self.injection.resources.limits.memory)).compareTo(quantity(string(self.kv.maxSize)).add(quantity(''32Mi''))) >= 0'
             - message: 'a file sourced from a key requires the key-value store: kv must be set'
               rule: '!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key))))'
+            - message: 'a listener must not use port 15472 or 15473, which the mesh needs: change the listener''s port'
+              rule: '!has(self.mesh) || !has(self.http) || self.http.all(l, !has(l.port) || !(l.port in [15472, 15473]))'
+            - message: 'a listener must not use port 15472 or 15473, which the mesh needs: change the listener''s port'
+              rule: '!has(self.mesh) || !has(self.tcp) || self.tcp.all(l, !has(l.port) || !(l.port in [15472, 15473]))'
+            - message: 'kv.port must not be 15472 or 15473, which the mesh needs: change kv.port'
+              rule: '!has(self.mesh) || !has(self.kv) || !(self.kv.port in [15472, 15473])'
+            - message: 'mesh needs a native sidecar, which starts before the application: set injection.mode to Auto or Native'
+              rule: '!has(self.mesh) || self.injection.mode != ''Container'''
           status:
             description: The most recently observed status of the policy.
             nullable: true
@@ -5588,7 +5712,7 @@ spec:
                 default: []
                 description: |-
                   Accepted, ResolvedRefs, Programmed and Ready are always present. Healthy, Enforced and Replaced appear
-                  only when not True, and Conflicted only when True. Messages suggest a fix.
+                  only when not True, Conflicted only when True, and MutualTLS only with a mesh. Messages suggest a fix.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
