@@ -28,6 +28,7 @@ use sidecar_http_balancer::fuzzing as http;
 use sidecar_kv_server::fuzzing as kv;
 use sidecar_net::{
     Socket,
+    mesh::fuzzing as mesh,
     postgres::fuzzing as postgres,
     proxy_protocol::{self, ProxiedAddresses},
 };
@@ -41,7 +42,7 @@ use top_view::fuzzing as top;
 
 use crate::command::fuzzing as command;
 
-const TARGETS: [NamedFuzzTarget; 33] = [
+const TARGETS: [NamedFuzzTarget; 35] = [
     ("api-keys", http::api_keys),
     ("chunks", http::chunks),
     ("command-line", command::fuzz_command_line),
@@ -64,6 +65,7 @@ const TARGETS: [NamedFuzzTarget; 33] = [
     ("password-file", http::password_file),
     ("postgres-client", postgres::check_client_message),
     ("postgres-server", postgres::check_server_messages),
+    ("protocol-detection", mesh::protocol_detection),
     ("proxy-protocol", fuzz_proxy_protocol),
     ("redaction", http::redaction),
     ("request-head", http::request_head),
@@ -73,6 +75,7 @@ const TARGETS: [NamedFuzzTarget; 33] = [
     ("stored-response", cache::fuzz_index_decoding),
     ("token", http::token),
     ("trace", http::trace),
+    ("tunnel-header", mesh::tunnel_header),
     ("units", fuzz_units),
     ("response-class", http::response_class),
 ];

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{HttpRoute, MeshAccess, Site, WeightedSource, is_default};
+use super::{HttpRoute, MeshAccess, Site, Transport, WeightedSource, is_default};
+use crate::captured::CapturedPort;
 
 /// The Services that a sidecar reaches through the mesh, and who may call its pod.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -84,6 +85,16 @@ pub enum MeshProtocol {
 }
 
 impl Mesh {
+    /// Returns the Service and port that a captured name, such as `cart.shop.svc.cluster.local`, refers to.
+    pub fn find_captured(&self, captured: &CapturedPort) -> Option<(&MeshService, &MeshPort)> {
+        let has_name = |service: &&MeshService| {
+            captured.name.split('.').take(3).eq([&*service.name, &*service.namespace, "svc"])
+        };
+        let service = self.services.iter().filter(|service| !service.headless).find(has_name)?;
+        let port = service.ports.iter().find(|port| port.port == captured.port)?;
+        (captured.transport == Transport::Tcp).then_some((service, port))
+    }
+
     /// Returns the backend sources of all ports, including those of their sites.
     pub fn backend_sources(&self) -> impl Iterator<Item = &WeightedSource> {
         let ports = self.services.iter().flat_map(|service| &service.ports);
@@ -92,9 +103,19 @@ impl Mesh {
 }
 
 impl MeshService {
-    /// Returns `true` if `host` is the Service's DNS name, such as `cart.shop.svc.cluster.local`.
-    pub fn has_dns_name(&self, host: &str) -> bool {
-        host.split('.').take(3).eq([&*self.name, &*self.namespace, "svc"])
+    /// Returns `NAMESPACE/NAME`.
+    pub fn qualified_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+}
+
+impl MeshPort {
+    /// Returns the sites that serve the port's HTTP requests.
+    pub fn http_sites(&self) -> Vec<Site> {
+        match self.sites.is_empty() {
+            true => vec![Site::new("main", self.backends.clone())],
+            false => self.sites.clone(),
+        }
     }
 }
 

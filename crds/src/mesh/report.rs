@@ -52,8 +52,7 @@ pub struct EdgeKey {
     /// The called Service as `NAMESPACE/NAME`. Empty for an inbound edge that bypasses the sidecar. On an
     /// inbound edge, this is the caller's own claim.
     pub service: String,
-    /// The container port. If the transport is `Bypassed` or `NoBackend`, an outbound edge has the Service's
-    /// port instead.
+    /// The container port. An outbound edge has the Service's port if it reached no particular pod.
     pub port: u16,
     pub protocol: EdgeProtocol,
     pub transport: EdgeTransport,

@@ -13,6 +13,7 @@ pub mod figures;
 mod injected;
 mod isolated;
 pub mod manifests;
+pub mod mesh;
 mod metrics;
 pub mod output;
 mod paths;

@@ -125,7 +125,7 @@ impl Sidecar {
         Self::spawn_with_env(directory, address, admin, arguments, &[])
     }
 
-    fn spawn_with_env(
+    pub(crate) fn spawn_with_env(
         directory: TempDir,
         address: SocketAddr,
         admin: SocketAddr,
@@ -238,7 +238,7 @@ impl Drop for Sidecar {
 
 /// Writes a file atomically by renaming it into place. The mtime is backdated so that readers do not wait for
 /// further writes.
-fn write_atomically(path: &Path, text: &str) {
+pub(crate) fn write_atomically(path: &Path, text: &str) {
     let temp_path = path.with_file_name("next");
     fs::write(&temp_path, text).unwrap();
     let backdated_mtime = SystemTime::now() - Duration::from_secs(60);
@@ -246,7 +246,7 @@ fn write_atomically(path: &Path, text: &str) {
     fs::rename(temp_path, path).unwrap();
 }
 
-fn free_address() -> SocketAddr {
+pub(crate) fn free_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, free_port()).into()
 }
 

@@ -3,7 +3,7 @@
 use std::{env, fs, sync::Arc};
 
 use bytes::Bytes;
-use crds::{admin::STATUS_PATH, names::aws};
+use crds::{admin::STATUS_PATH, mesh::MESH_PATH, names::aws};
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -11,11 +11,13 @@ use hyper::{
 };
 use parking_lot::Mutex;
 use prometheus_client::{encoding::text::encode, registry::Registry};
+use serde::Serialize;
 use sidecar_s3_cache::credentials;
 use tokio_util::sync::CancellationToken;
 use top_view::{Dashboard, document};
 
 use super::{LifecyclePhase, SidecarHealth, caller::AdminCaller, probes::AppProbes};
+use crate::mesh::MeshState;
 
 const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 const JSON_CONTENT_TYPE: &str = "application/json";
@@ -34,6 +36,7 @@ pub struct AdminEndpoints {
     status_page: Mutex<Dashboard>,
     credentials: Arc<credentials::CredentialsEndpoint>,
     pub(super) app_probes: AppProbes,
+    mesh: Option<Arc<MeshState>>,
 }
 
 impl AdminEndpoints {
@@ -49,6 +52,7 @@ impl AdminEndpoints {
             status_page: Mutex::default(),
             credentials: Arc::default(),
             app_probes: AppProbes::from_env(),
+            mesh: None,
         }
     }
 
@@ -56,6 +60,12 @@ impl AdminEndpoints {
     #[must_use]
     pub fn with_credentials(self, credentials: Arc<credentials::CredentialsEndpoint>) -> Self {
         Self { credentials, ..self }
+    }
+
+    /// Serves the mesh's traffic report, if the pod is in a mesh.
+    #[must_use]
+    pub fn with_mesh(self, mesh: Option<Arc<MeshState>>) -> Self {
+        Self { mesh, ..self }
     }
 
     pub(super) async fn serve<B>(&self, request: &Request<B>, caller: AdminCaller) -> Response<Full<Bytes>> {
@@ -83,14 +93,15 @@ impl AdminEndpoints {
         if let Some(quit_token) = self.quit_token.as_ref().filter(|_| path == "/quit") {
             return handle_quit(quit_token, method, caller);
         }
-        let is_known_path = matches!(path, "/" | "/live" | "/ready" | "/metrics" | STATUS_PATH);
+        let is_known_path = matches!(path, "/" | "/live" | "/ready" | "/metrics" | STATUS_PATH | MESH_PATH);
         if is_known_path && method != Method::GET && method != Method::HEAD {
             let mut response =
                 text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n".to_owned());
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             return response;
         }
-        if self.local_metrics && caller == AdminCaller::Remote && matches!(path, "/" | "/metrics") {
+        if self.local_metrics && caller == AdminCaller::Remote && matches!(path, "/" | "/metrics" | MESH_PATH)
+        {
             let message = "only processes in the pod may access this endpoint; add a listener to the policy to allow other clients\n";
             return text_response(StatusCode::FORBIDDEN, message.to_owned());
         }
@@ -99,7 +110,11 @@ impl AdminEndpoints {
             "/live" => self.handle_live(),
             "/ready" => self.handle_ready(),
             "/metrics" => self.handle_metrics(),
-            STATUS_PATH => self.handle_status(),
+            STATUS_PATH => json_response(&self.health.config_status()),
+            MESH_PATH => match &self.mesh {
+                Some(mesh) => json_response(&mesh.report()),
+                None => text_response(StatusCode::NOT_FOUND, "this pod is not in a mesh\n".to_owned()),
+            },
             _ => text_response(
                 StatusCode::NOT_FOUND,
                 "not found; available paths are /, /live, /ready, /metrics and /status\n".to_owned(),
@@ -128,16 +143,6 @@ impl AdminEndpoints {
                 let lines = waiting.into_iter().map(|reason| reason + "\n");
                 text_response(StatusCode::SERVICE_UNAVAILABLE, lines.collect())
             }
-        }
-    }
-
-    fn handle_status(&self) -> Response<Full<Bytes>> {
-        match serde_json::to_string(&self.health.config_status()) {
-            Ok(body) => build_response(StatusCode::OK, JSON_CONTENT_TYPE, body + "\n"),
-            Err(error) => text_response(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                format!("failed to serialize the status: {error}\n"),
-            ),
         }
     }
 
@@ -198,6 +203,16 @@ fn handle_quit(
     }
     quit_token.cancel();
     text_response(StatusCode::OK, "ending\n".to_owned())
+}
+
+fn json_response(value: &impl Serialize) -> Response<Full<Bytes>> {
+    match serde_json::to_string(value) {
+        Ok(body) => build_response(StatusCode::OK, JSON_CONTENT_TYPE, body + "\n"),
+        Err(error) => text_response(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("failed to serialize the response: {error}\n"),
+        ),
+    }
 }
 
 pub(super) fn text_response(status: StatusCode, body: String) -> Response<Full<Bytes>> {

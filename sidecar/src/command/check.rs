@@ -92,7 +92,9 @@ fn print_summary(config: &RuntimeConfig, out: &mut dyn Write) -> io::Result<()> 
             }
             ValidatedListener::Tcp(_) => writeln!(out, "  tcp listener {name} on {address}")?,
             ValidatedListener::Udp(_) => writeln!(out, "  udp listener {name} on {address}")?,
-            ValidatedListener::Kv(_) => writeln!(out, "  {name} on {address}")?,
+            ValidatedListener::Kv(_) | ValidatedListener::MeshEntry(_) => {
+                writeln!(out, "  {name} on {address}")?
+            }
         }
     }
     for item in config.files().iter().flat_map(|files| &files.items) {

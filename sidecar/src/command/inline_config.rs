@@ -57,5 +57,6 @@ pub(super) fn runtime_options(
         stop: CancellationToken::new(),
         admin_address_tx: None,
         status_socket: None,
+        mesh: None,
     }
 }

@@ -1,14 +1,22 @@
 //! `sidecar run`: builds the runtime options from the arguments and the pod's environment.
 
-use std::{fs, net::SocketAddr, num::NonZeroUsize, path::PathBuf};
+use std::{env, fs, net::SocketAddr, num::NonZeroUsize, path::PathBuf};
 
 use anyhow::Context;
 use clap::Args;
+use crds::{
+    mesh::{MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, SERVED_PORTS_ENV_VAR, ServedPort},
+    names::MESH_TUNNEL_PORT,
+};
 use sidecar_core::{discovery::Locality, telemetry::log};
+use sidecar_net::wildcard_address;
 use tokio_util::sync::CancellationToken;
 
 use super::{default_admin_address, parse_thread_count};
-use crate::runtime::{self, ConfigInput, ConfigMapName, PodName, ShutdownMode};
+use crate::{
+    mesh::MeshOptions,
+    runtime::{self, ConfigInput, ConfigMapName, PodName, ShutdownMode},
+};
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
@@ -59,6 +67,15 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "NAME", env = "NODE_NAME", hide_env_values = true)]
     node: Option<String>,
 
+    /// Join a mesh: accept tunnels, and use the `mesh` section of the configuration. The value tells how the
+    /// application's traffic arrives: HostsFile, Redirect, or Filtered (Redirect with closed plaintext ports)
+    #[arg(long, value_name = "CAPTURE", env = MESH_ENV_VAR, hide_env_values = true)]
+    mesh: Option<MeshCapture>,
+
+    /// Address for the mesh's tunnels. All sidecars must use the same port [default: all addresses, port 15472]
+    #[arg(long, value_name = "ADDRESS", requires = "mesh")]
+    mesh_address: Option<SocketAddr>,
+
     /// How the pod runs this container, which determines when to stop accepting connections after SIGTERM
     #[arg(long, value_enum, default_value = "native")]
     mode: ShutdownMode,
@@ -102,11 +119,21 @@ impl RunArgs {
             Some(name) => Some(ConfigMapName { namespace: resolve_namespace(self.namespace)?, name }),
             None => None,
         };
+        let admin_address = self.admin_address.unwrap_or_else(default_admin_address);
+        let mesh = self.mesh.map(|capture| MeshOptions {
+            capture,
+            tunnel_address: self
+                .mesh_address
+                .unwrap_or_else(|| (wildcard_address(), MESH_TUNNEL_PORT).into()),
+            admin_port: admin_address.port(),
+            pod_uid: env::var(POD_UID_ENV_VAR).ok(),
+            served_ports: ServedPort::parse_list(&env::var(SERVED_PORTS_ENV_VAR).unwrap_or_default()),
+        });
         runtime::run(runtime::RuntimeOptions {
             config: ConfigInput::Watched { path: self.config, config_map, required: self.require_config },
             state_dir: self.state_dir,
             threads: self.threads,
-            admin_address: self.admin_address.unwrap_or_else(default_admin_address),
+            admin_address,
             local_metrics: self.local_metrics,
             locality: Locality {
                 node: self.node.filter(|node| !node.is_empty()),
@@ -117,6 +144,7 @@ impl RunArgs {
             stop: CancellationToken::new(),
             admin_address_tx: None,
             status_socket: None,
+            mesh,
         })?;
         Ok(())
     }

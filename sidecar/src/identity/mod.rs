@@ -171,11 +171,17 @@ impl IdentityManager {
         else {
             return;
         };
-        let mut changes = self.0.identity.subscribe();
-        let available = changes
-            .wait_for(|current| current.as_ref().is_some_and(|current| current.certificate().is_some()));
         // A timeout is ignored here, because the components that need the identity report its absence.
-        let _ = timeout_at(since + IDENTITY_WAIT_TIMEOUT, available).await;
+        let _ = timeout_at(since + IDENTITY_WAIT_TIMEOUT, self.wait_for_certificate()).await;
+    }
+
+    /// Waits until the sidecar has a certificate.
+    pub async fn wait_for_certificate(&self) {
+        let mut changes = self.0.identity.subscribe();
+        // This cannot fail, because `self` holds the sender.
+        let _ = changes
+            .wait_for(|current| current.as_ref().is_some_and(|current| current.certificate().is_some()))
+            .await;
     }
 
     /// Watches the identity files and requests certificates until the future is dropped.

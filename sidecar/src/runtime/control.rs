@@ -4,6 +4,7 @@
 use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use crds::admin::{self, RejectedConfiguration};
+use futures::future::OptionFuture;
 use sidecar_core::{
     config::{
         Problem, RuntimeConfig, load,
@@ -33,6 +34,7 @@ use crate::{
     acme::CertificateManager,
     admin::{LifecyclePhase, RejectedListener, SidecarHealth, health::truncate_problems},
     identity,
+    mesh::Mesh,
 };
 
 /// How long startup waits for the first backend discovery results after the listeners have been opened.
@@ -48,6 +50,7 @@ pub(super) struct ControlLoop {
     admin_address: SocketAddr,
     workers: Workers,
     listeners: ListenerManager,
+    mesh: Option<Mesh>,
     identity: identity::IdentityManager,
     certificates: CertificateManager,
     metrics: metrics::ControlMetrics,
@@ -94,6 +97,7 @@ impl ControlLoop {
         listener_metrics: listener::AllListenerMetrics,
         tls: tls::TlsStore,
         services: http::SharedServices,
+        mesh: Option<Mesh>,
         identity: identity::IdentityManager,
         certificates: CertificateManager,
         metrics: metrics::ControlMetrics,
@@ -113,7 +117,8 @@ impl ControlLoop {
             admin_address,
             caches: services.caches.clone(),
             workers,
-            listeners: ListenerManager::new(listener_metrics, tls, services, &state),
+            listeners: ListenerManager::new(listener_metrics, tls, services, mesh.as_ref(), &state),
+            mesh,
             identity,
             certificates,
             metrics,
@@ -156,10 +161,16 @@ impl ControlLoop {
                     self.retry_listeners().await;
                 }
                 Some(update) = updates.recv() => self.handle_update(update).await,
+                Some(event) = OptionFuture::from(self.mesh.as_ref().map(Mesh::next_event)) => {
+                    if let Some(mesh) = &mut self.mesh {
+                        mesh.handle_event(event, &mut self.discovery, &self.workers);
+                    }
+                }
                 () = leave.cancelled(), if !leaving => {
                     leaving = true;
                     tracing::info!("pod is terminating; asking remote clients to disconnect");
                     self.listeners.ask_clients_to_disconnect();
+                    self.mesh.iter_mut().for_each(Mesh::ask_clients_to_disconnect);
                 }
                 () = self.wait_until_ready(), if self.startup_deadline.is_some() => self.finish_startup(),
             }
@@ -173,7 +184,7 @@ impl ControlLoop {
     pub(super) async fn drain(self, mode: ShutdownMode) {
         self.health.set_phase(LifecyclePhase::Draining);
         let timeout = self.active_config.map_or(Duration::ZERO, |(_, config)| config.drain_timeout());
-        drain::drain(self.listeners, self.workers, mode, timeout).await;
+        drain::drain(self.listeners, self.mesh, self.workers, mode, timeout).await;
     }
 
     async fn handle_update(&mut self, update: ConfigUpdate) {
@@ -241,8 +252,11 @@ impl ControlLoop {
                 return self.reject_config(origin, document, &rejected.problems);
             }
         };
-        let config = loaded
-            .config
+        let config = match self.mesh.is_some() {
+            true => loaded.config,
+            false => ignore_mesh(loaded.config),
+        };
+        let config = config
             .with_usable_wildcards(wildcard_address(), pod_ip())
             .with_captured_ports(captured::pod_ports());
         let version = ConfigVersion { origin, policy: config.policy().cloned(), fingerprint };
@@ -255,7 +269,10 @@ impl ControlLoop {
             );
         }
         self.discovery.set_relay_url(config.identity().and_then(|identity| identity.relay.as_ref()));
-        self.identity.configure(config.identity(), config.needs_identity());
+        self.identity.configure(config.identity(), config.needs_identity() || self.mesh.is_some());
+        if let Some(mesh) = &mut self.mesh {
+            mesh.apply(config.mesh(), &mut self.discovery);
+        }
         let failures = self.listeners.apply(&config, &mut self.discovery, &self.workers).await;
         if !failures.is_empty() && self.active_config.is_none() && self.config_input.is_required() {
             let reasons: Vec<String> = failures.into_iter().map(|failures| failures.reason).collect();
@@ -387,6 +404,14 @@ impl ControlLoop {
             self.files.wait_until_present(),
             credentials
         );
+        if let Some(mesh) = self.mesh.as_ref().map(Mesh::state) {
+            mesh.wait_until_configured().await;
+            // A Strict pod without an identity can neither call nor be called, so it must not replace a
+            // working one in a rollout. The startup probe limits this wait.
+            if mesh.is_strict() {
+                self.identity.wait_for_certificate().await;
+            }
+        }
         self.listeners.kv_service().wait_until_ready().await;
     }
 
@@ -481,6 +506,7 @@ impl ControlLoop {
                 .then(|| "waiting for the identity certificate".to_owned());
             let failures = self.failed_listeners.iter().map(ToString::to_string);
             let waiting = failures.chain(waiting).chain(store).chain(identity).chain(self.files.problems());
+            let waiting = waiting.chain(self.mesh.iter().flat_map(|mesh| mesh.state().problems()));
             self.health.set_phase(LifecyclePhase::Starting(waiting.collect()));
         } else {
             let identity = self.identity.describe_missing_or_expired();
@@ -489,7 +515,17 @@ impl ControlLoop {
             let warnings = warnings.chain(self.files.problems()).chain(self.caches.problems());
             let warnings = warnings.chain(self.listeners.problems()).chain(self.credentials.error_message());
             let warnings = warnings.chain(self.certificates.problems());
+            let warnings = warnings.chain(self.mesh.iter().flat_map(|mesh| mesh.state().problems()));
             self.health.set_warnings(warnings.chain(self.discovery.problems()).collect());
         }
     }
+}
+
+/// Removes the mesh from the configuration of a sidecar that was started without `--mesh`.
+fn ignore_mesh(config: RuntimeConfig) -> RuntimeConfig {
+    // In a pod, the operator reports this instead.
+    if config.mesh().is_some() && config.policy().is_none() {
+        tracing::warn!("the mesh section has no effect; start the sidecar with --mesh");
+    }
+    config.without_mesh()
 }

@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use sidecar_net::Workers;
 use tokio::time::{self, Instant};
 
 use super::{ShutdownMode, listeners::ListenerManager};
+use crate::mesh::Mesh;
 
 /// The application is assumed to have exited once it has had no connections for this long. A shorter idle
 /// period could be just a pause between requests, or a preStop hook that sleeps.
@@ -19,6 +21,7 @@ const WORKER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// open.
 pub(super) async fn drain(
     mut listeners: ListenerManager,
+    mesh: Option<Mesh>,
     workers: Workers,
     mode: ShutdownMode,
     timeout: Duration,
@@ -40,7 +43,8 @@ pub(super) async fn drain(
             }
         );
     }
-    listeners.drain(deadline.saturating_duration_since(Instant::now())).await;
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    tokio::join!(listeners.drain(remaining), OptionFuture::from(mesh.map(|mesh| mesh.drain(remaining))));
     workers.shutdown(WORKER_SHUTDOWN_TIMEOUT).await;
 }
 

@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
-use sidecar_core::balance::ListenerStatus;
+use sidecar_core::{balance::ListenerStatus, config::MeshEntry};
 use sidecar_http_balancer as http;
 use sidecar_kv_server as kv;
 use sidecar_l4_proxy as l4;
-use sidecar_net::{BindError, Workers};
+use sidecar_net::{BindError, ConnectionFeeder, FeederSocket, Workers};
 
 use super::parts::{ListenerParts, PreparedListener};
 
@@ -21,6 +21,11 @@ pub(super) trait Listener: ListenerStatus + Send + Sync {
     /// run in this pod and cannot switch to another one. TCP listeners do nothing, because they cannot tell
     /// where a response ends.
     fn ask_clients_to_disconnect(&self) {}
+
+    /// Returns a handle for passing mesh tunnels to the listener, if it can serve them.
+    fn feeder(&self) -> Option<ConnectionFeeder> {
+        None
+    }
 
     /// Stops accepting and lets in-flight work finish. Anything that remains after `timeout` is closed.
     fn drain(self: Box<Self>, timeout: Duration) -> BoxFuture<'static, ()>;
@@ -41,6 +46,7 @@ pub(super) fn open(
     workers: &Workers,
     metrics: &AllListenerMetrics,
     store: &kv::KvService,
+    mesh: Option<&ConnectionFeeder>,
 ) -> Result<Box<dyn Listener>, BindError> {
     Ok(match &prepared.parts {
         ListenerParts::Http(config, parts) => {
@@ -53,10 +59,18 @@ pub(super) fn open(
             Box::new(l4::UdpListener::open(config, parts.clone(), workers, &metrics.udp)?)
         }
         ListenerParts::Kv(socket) => Box::new(store.open(socket)?),
+        ListenerParts::MeshEntry(MeshEntry { name, address }) => {
+            let feeder = mesh.cloned().unwrap_or_default();
+            Box::new(MeshEntrySocket(FeederSocket::open(name, &(*address).into(), workers, &feeder)?))
+        }
     })
 }
 
 impl Listener for http::Listener {
+    fn feeder(&self) -> Option<ConnectionFeeder> {
+        Some(self.feeder())
+    }
+
     fn update(&self, prepared: &PreparedListener) {
         if let ListenerParts::Http(config, parts) = &prepared.parts {
             self.update(config, parts.clone());
@@ -75,6 +89,10 @@ impl Listener for http::Listener {
 }
 
 impl Listener for l4::TcpListener {
+    fn feeder(&self) -> Option<ConnectionFeeder> {
+        Some(self.feeder())
+    }
+
     fn update(&self, prepared: &PreparedListener) {
         if let ListenerParts::Tcp(config, parts) = &prepared.parts {
             self.update(config, parts.clone());
@@ -104,5 +122,22 @@ impl Listener for kv::KvListener {
 
     fn drain(self: Box<Self>, timeout: Duration) -> BoxFuture<'static, ()> {
         Self::drain(*self, timeout).boxed()
+    }
+}
+
+/// The socket of a captured port. Its connections belong to the mesh, which also drains them.
+struct MeshEntrySocket(FeederSocket);
+
+impl ListenerStatus for MeshEntrySocket {
+    fn connections(&self) -> usize {
+        0
+    }
+}
+
+impl Listener for MeshEntrySocket {
+    fn update(&self, _: &PreparedListener) {}
+
+    fn drain(self: Box<Self>, _: Duration) -> BoxFuture<'static, ()> {
+        self.0.close().boxed()
     }
 }

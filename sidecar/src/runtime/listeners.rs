@@ -13,7 +13,7 @@ use sidecar_core::{
 };
 use sidecar_http_balancer::{SharedServices, SharedStore};
 use sidecar_kv_server as kv;
-use sidecar_net::{BindError, HandoverGuard, ListenerEndpoint, Workers, tls::TlsStore};
+use sidecar_net::{BindError, ConnectionFeeder, HandoverGuard, ListenerEndpoint, Workers, tls::TlsStore};
 use tokio::{
     task::JoinSet,
     time::{self, Instant},
@@ -24,7 +24,10 @@ use super::{
     parts::{ListenerBuilder, PreparedListener},
     plan::{ListenerPlan, plan_changes},
 };
-use crate::admin::RejectedListener;
+use crate::{
+    admin::RejectedListener,
+    mesh::{Mesh, MeshState, WrittenListener},
+};
 
 /// How long a replacement listener may wait for backend discovery while the old listener keeps serving. This
 /// is long enough for one DNS query per search domain to time out.
@@ -37,6 +40,8 @@ pub(super) struct ListenerManager {
     services: SharedServices,
     health_checks: HealthChecks,
     kv_service: kv::KvService,
+    /// The mesh, and its queue for the connections to captured ports that have no listener of their own.
+    mesh: Option<(Arc<MeshState>, ConnectionFeeder)>,
     /// Drain tasks of listeners that were removed.
     draining: JoinSet<()>,
     is_pod_terminating: bool,
@@ -59,6 +64,7 @@ impl ListenerManager {
         metrics: AllListenerMetrics,
         tls: TlsStore,
         services: SharedServices,
+        mesh: Option<&Mesh>,
         state: &Arc<StateDir>,
     ) -> Self {
         let store = kv::KvService::new(metrics.kv.clone()).with_tls(tls.clone()).with_state_dir(state);
@@ -69,6 +75,7 @@ impl ListenerManager {
             services,
             health_checks: HealthChecks::default(),
             kv_service: store,
+            mesh: mesh.map(|mesh| (Arc::clone(mesh.state()), mesh.outbound_feeder())),
             draining: JoinSet::new(),
             is_pod_terminating: false,
         }
@@ -98,6 +105,11 @@ impl ListenerManager {
                 });
             }
             None => drop(self.draining.spawn(self.kv_service.shutdown(config.drain_timeout()))),
+        }
+        if let Some((mesh, _)) = &self.mesh {
+            mesh.set_written_listeners(
+                self.running.iter().filter_map(RunningListener::for_tunnels).collect(),
+            );
         }
         self.kv_service.set_listener_backends(self.backends_by_listener());
         let shared = self.kv_service.shared_store().map(|store| Arc::clone(store) as Arc<dyn SharedStore>);
@@ -196,7 +208,7 @@ impl ListenerManager {
 
     /// Returns each listener's backends, which the key-value store exposes to its clients.
     fn backends_by_listener(&self) -> Vec<kv::ListenerBackends> {
-        let listeners = self.running.iter().filter(|open| !open.config().is_kv());
+        let listeners = self.running.iter().filter(|open| !open.config().backend_sources().is_empty());
         let listener = |open: &RunningListener| kv::ListenerBackends {
             name: open.name().to_owned(),
             backend_lists: open.listener.backend_lists(),
@@ -241,7 +253,13 @@ impl ListenerManager {
     }
 
     fn open(&self, prepared: &PreparedListener, workers: &Workers) -> Result<Box<dyn Listener>, BindError> {
-        listener::open(prepared, workers, &self.metrics, &self.kv_service)
+        listener::open(
+            prepared,
+            workers,
+            &self.metrics,
+            &self.kv_service,
+            self.mesh.as_ref().map(|(_, feeder)| feeder),
+        )
     }
 
     /// Prepares the key-value store's configuration. Returns `None` if no store is configured.
@@ -330,6 +348,21 @@ impl ListenerManager {
 }
 
 impl RunningListener {
+    /// Describes the listener for the mesh, if tunnels can lead to it.
+    fn for_tunnels(&self) -> Option<WrittenListener> {
+        let (is_http, has_tls) = match self.config() {
+            ValidatedListener::Http(http) => (true, http.tls.is_some()),
+            ValidatedListener::Tcp(tcp) => (false, tcp.tls.is_some()),
+            _ => return None,
+        };
+        Some(WrittenListener {
+            endpoint: self.config().into(),
+            feeder: self.listener.feeder()?,
+            is_http,
+            has_tls,
+        })
+    }
+
     fn config(&self) -> &ValidatedListener {
         &self.desired.config
     }

@@ -57,6 +57,7 @@ use crate::{
     acme::CertificateManager,
     admin::{self, AdminError, SidecarHealth},
     identity,
+    mesh::{ListenerDeps, Mesh, MeshOptions},
 };
 
 /// Time allowed for background tasks to exit after all connections have closed.
@@ -86,6 +87,8 @@ pub struct RuntimeOptions {
     pub admin_address_tx: Option<oneshot::Sender<SocketAddr>>,
     /// Path of a Unix socket that reports whether any TCP listener has a healthy backend.
     pub status_socket: Option<PathBuf>,
+    /// Set if the pod is part of a mesh.
+    pub mesh: Option<MeshOptions>,
 }
 
 /// Where the configuration comes from.
@@ -153,6 +156,8 @@ pub enum RuntimeError {
     SignalHandlerSetup(#[source] io::Error),
     #[error(transparent)]
     AdminServer(#[from] AdminError),
+    #[error(transparent)]
+    MeshPort(#[from] net::BindError),
     /// A required configuration could not be applied, for example because an address is in use.
     #[error("{0}")]
     RequiredConfigFailed(String),
@@ -234,9 +239,20 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
         allow_commands,
     };
     let files = FileManager::start(services, &mut registry, &tasks, stop.clone());
+    let mesh = options.mesh.take().map(|options| {
+        let deps = ListenerDeps {
+            services: shared_services.clone(),
+            http_metrics: listener_metrics.http.clone(),
+            tcp_metrics: listener_metrics.tcp.clone(),
+        };
+        Mesh::start(options, tls.identity(), deps, &workers, &mut registry)
+    });
+    let mesh = mesh.transpose()?;
+    let mesh_state = mesh.as_ref().map(|mesh| Arc::clone(mesh.state()));
     let credentials = Arc::new(credentials::CredentialsEndpoint::default());
-    let mut endpoints =
-        admin::AdminEndpoints::new(health.clone(), registry).with_credentials(credentials.clone());
+    let mut endpoints = admin::AdminEndpoints::new(health.clone(), registry)
+        .with_credentials(credentials.clone())
+        .with_mesh(mesh_state.clone());
     if options.local_metrics {
         endpoints = endpoints.restrict_metrics_to_pod();
     }
@@ -251,7 +267,8 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
         tasks.spawn(stop.clone().run_until_cancelled_owned(pod_watch));
     }
     let discovery = Discovery::new(cluster.clone(), dns, state.clone(), tasks.clone(), stop.clone())
-        .with_locality(options.locality.clone());
+        .with_locality(options.locality.clone())
+        .with_tunnels(mesh_state.map(|mesh| Arc::clone(mesh.tunnel_client())));
     let mut config_updates = watch_config(&options, &cluster, &identity, &tasks, &stop);
     let admin_address_tx = options.admin_address_tx.take();
     let mut control = ControlLoop::new(
@@ -261,6 +278,7 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
         listener_metrics,
         tls,
         shared_services,
+        mesh,
         identity,
         certificates,
         metrics,

@@ -10,7 +10,7 @@ use crds::config::{
 use futures::future::join_all;
 use sidecar_core::{
     balance::{HealthChecks, SiteInput},
-    config::{DEFAULT_ROUTE_NAME as ALL_BACKENDS, KvSocket, Problem, ValidatedListener},
+    config::{DEFAULT_ROUTE_NAME as ALL_BACKENDS, KvSocket, MeshEntry, Problem, ValidatedListener},
     discovery::BackendSetReceiver,
     probe::Password,
 };
@@ -39,6 +39,7 @@ pub(super) enum ListenerParts {
     Tcp(Arc<TcpListener>, l4::TcpListenerParts),
     Udp(Arc<UdpListener>, l4::UdpListenerParts),
     Kv(KvSocket),
+    MeshEntry(MeshEntry),
 }
 
 /// Builds a [`PreparedListener`] from a configuration and the shared services.
@@ -91,6 +92,7 @@ impl ListenerBuilder<'_> {
                 Some(ListenerParts::Udp(Arc::clone(udp), self.udp_parts(udp, &endpoint, &mut problems)))
             }
             ValidatedListener::Kv(socket) => Some(ListenerParts::Kv(socket.clone())),
+            ValidatedListener::MeshEntry(entry) => Some(ListenerParts::MeshEntry(entry.clone())),
         };
         let backends = std::mem::take(&mut self.backend_sets);
         match parts.filter(|_| problems.is_empty()) {

@@ -5,6 +5,7 @@
 
 mod directory;
 mod issuing;
+mod mesh;
 mod pods;
 mod revocation;
 mod verifying;

@@ -48,6 +48,7 @@ async fn snapshot_is_saved_before_drain_completes() {
             stop: stop.clone(),
             admin_address_tx: Some(started_tx),
             status_socket: None,
+            mesh: None,
             own_pod: None,
         };
         let sidecar = thread::spawn(|| runtime::run(options));

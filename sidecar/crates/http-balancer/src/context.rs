@@ -11,6 +11,7 @@ use std::{
 use sidecar_core::balance::Backend;
 use sidecar_net::{
     HopChain, Stream,
+    mesh::Caller,
     tls::{CertificateNames, ClientAuthorization, ClientPolicyId},
 };
 
@@ -29,6 +30,8 @@ pub(super) struct DownstreamPeer {
     /// Identity from the client certificate that the TLS handshake verified.
     pub(super) identity: Option<CertificateNames>,
     client_id: Option<Box<str>>,
+    /// The authenticated caller, if the connection arrived through a mesh tunnel.
+    pub(super) mesh_caller: Option<Arc<Caller>>,
     /// Tracks whether the client's certificate is still accepted after the listener's TLS settings change.
     pub(super) cert_authorization: Rc<ClientAuthorization>,
     /// Whether the connection uses TLS.
@@ -78,6 +81,7 @@ impl DownstreamPeer {
             address,
             client_id: identity.as_ref().and_then(CertificateNames::client_id),
             identity,
+            mesh_caller: stream.mesh_caller().cloned(),
             cert_authorization: ClientAuthorization::new(stream.peer_certificates(), policy),
             is_tls: stream.is_tls(),
             address_string: OnceCell::new(),
@@ -94,10 +98,13 @@ impl DownstreamPeer {
         Self { identity, ..Self::default() }
     }
 
-    /// Returns the identity from the client certificate. Returns `None` if a configuration reload has since
-    /// turned off client certificate verification.
+    /// Returns the identity from the client certificate, or else from the mesh tunnel. The certificate does not
+    /// count if a configuration reload has since turned off its verification.
     pub(super) fn client_id(&self) -> Option<&str> {
-        self.client_id.as_deref().filter(|_| self.cert_authorization.is_client_cert_verification_enabled())
+        match &self.client_id {
+            Some(id) if self.cert_authorization.is_client_cert_verification_enabled() => Some(id),
+            _ => Some(self.mesh_caller.as_ref()?.client_id()),
+        }
     }
 
     pub(super) fn as_original_client(&self) -> OriginalClient {

@@ -15,7 +15,7 @@ use rustix::net::{SocketFlags, accept_with};
 use tokio::{
     io::{Interest, unix::AsyncFd},
     net::UnixStream,
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::sleep,
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -26,9 +26,6 @@ use super::{
     hop_chain::ConnectionSource, tls::TlsServer, workers::ConnectionCountGuard,
 };
 use crate::system::readiness;
-
-/// Maximum accepted connections waiting for a worker. Further connections stay in the socket's backlog.
-const WORKER_QUEUE_CAPACITY: usize = 1024;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -48,46 +45,50 @@ pub(super) struct Acceptor {
 
 /// An accepted connection, which counts against the connection limit until its permit is dropped.
 pub struct AcceptedConnection {
-    stream: UnregisteredSocket,
+    stream: AcceptedSocket,
     permit: ConnectionPermit,
 }
 
-/// A connected socket that is not registered with a runtime yet.
-enum UnregisteredSocket {
+/// A connected socket. A new one is not registered with a runtime yet.
+enum AcceptedSocket {
     Tcp(std_net::TcpStream),
     Unix(std_unix::UnixStream),
+    /// A socket that the mesh has accepted, and registered with the runtime of the same worker.
+    Registered(Socket),
 }
 
 /// Counts a connection toward the process-wide limit and its worker's connection count until dropped.
 pub struct ConnectionPermit {
     /// The listeners of this process that the connection has already passed through, if any.
     pub hops: Option<Arc<HopChain>>,
+    /// Set for a silent client that the mesh has passed to a TCP listener. If the client turns out to speak
+    /// HTTP, the listener returns it through this channel.
+    pub return_if_http: Option<oneshot::Sender<AcceptedConnection>>,
+    worker_index: usize,
     _count_guard: ConnectionCountGuard,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Acceptor {
-    /// Spawns the accept loop on one of the workers and returns a connection queue for each worker. When
-    /// `stop` is canceled, the loop accepts the remaining backlog and closes the socket.
+    /// Spawns the accept loop on one of the workers. `senders` has a queue for each worker. When `stop` is
+    /// canceled, the loop accepts the remaining backlog and closes the socket.
     pub(super) fn start(
         handle: SocketHandle,
         workers: &Workers,
+        senders: Vec<mpsc::Sender<AcceptedConnection>>,
         stop: CancellationToken,
-    ) -> io::Result<(AbortOnDropHandle<()>, Vec<mpsc::Receiver<AcceptedConnection>>)> {
-        let (mut senders, queues): (Vec<WorkerSender>, Vec<_>) = workers
-            .worker_handles()
-            .into_iter()
-            .map(|worker| {
-                let (sender, queue) = mpsc::channel(WORKER_QUEUE_CAPACITY);
-                ((worker, sender), queue)
-            })
-            .unzip();
+    ) -> io::Result<AbortOnDropHandle<()>> {
+        let handles = workers.worker_handles();
+        if senders.len() != handles.len() {
+            return Err(io::Error::other("the listener has closed"));
+        }
+        let mut senders: Vec<WorkerSender> = handles.into_iter().zip(senders).collect();
         senders.rotate_left(workers.next_acceptor_index());
         let runtime = senders[0].0.runtime().clone();
         let _runtime_guard = runtime.enter();
         let socket = readiness::register_readable(handle.try_clone_fd()?)?;
         let acceptor = Self { handle, socket, senders, connection_limit: workers.connection_limit() };
-        Ok((AbortOnDropHandle::new(runtime.spawn(acceptor.run(stop))), queues))
+        Ok(AbortOnDropHandle::new(runtime.spawn(acceptor.run(stop))))
     }
 
     async fn run(self, stop: CancellationToken) {
@@ -127,7 +128,7 @@ impl Acceptor {
         }
     }
 
-    async fn accept(&self) -> io::Result<(UnregisteredSocket, OwnedSemaphorePermit)> {
+    async fn accept(&self) -> io::Result<(AcceptedSocket, OwnedSemaphorePermit)> {
         let permit = Arc::clone(&self.connection_limit).acquire_owned().await.map_err(io::Error::other)?;
         let stream = self.socket.async_io(Interest::READABLE, |_| self.try_accept()).await?;
         Ok((stream, permit))
@@ -135,20 +136,26 @@ impl Acceptor {
 
     /// Accepts without blocking. The socket is left unregistered because another worker's runtime may serve
     /// it.
-    fn try_accept(&self) -> io::Result<UnregisteredSocket> {
+    fn try_accept(&self) -> io::Result<AcceptedSocket> {
         let stream = accept_with(&self.socket, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK)?;
         Ok(match self.handle.address() {
-            Address::Ip(_) => UnregisteredSocket::Tcp(stream.into()),
-            Address::Unix(_) => UnregisteredSocket::Unix(stream.into()),
+            Address::Ip(_) => AcceptedSocket::Tcp(stream.into()),
+            Address::Unix(_) => AcceptedSocket::Unix(stream.into()),
         })
     }
 
-    async fn dispatch(&self, stream: UnregisteredSocket, permit: OwnedSemaphorePermit) {
+    async fn dispatch(&self, stream: AcceptedSocket, permit: OwnedSemaphorePermit) {
         let Some((worker, sender)) = self.senders.iter().min_by_key(|(worker, _)| worker.connections())
         else {
             return;
         };
-        let slot = ConnectionPermit { hops: None, _count_guard: worker.track_connection(), _permit: permit };
+        let slot = ConnectionPermit {
+            hops: None,
+            return_if_http: None,
+            worker_index: worker.index(),
+            _count_guard: worker.track_connection(),
+            _permit: permit,
+        };
         if sender.send(AcceptedConnection { stream, permit: slot }).await.is_err() {
             tracing::debug!("dropping connection because its worker thread has stopped");
         }
@@ -166,6 +173,15 @@ impl Acceptor {
 }
 
 impl AcceptedConnection {
+    /// Wraps a connection that has been [registered](Self::register), to pass it to another listener.
+    pub fn from_registered(socket: Socket, permit: ConnectionPermit) -> Self {
+        Self { stream: AcceptedSocket::Registered(socket), permit }
+    }
+
+    pub(super) fn worker_index(&self) -> usize {
+        self.permit.worker_index
+    }
+
     /// Returns the span for this connection's log lines. It costs nothing unless debug logging is enabled.
     pub fn span(&self, listener: &str) -> Span {
         tracing::debug_span!("connection", listener, client = self.client_label())
@@ -173,10 +189,13 @@ impl AcceptedConnection {
 
     fn client_label(&self) -> String {
         match &self.stream {
-            UnregisteredSocket::Tcp(stream) => {
+            AcceptedSocket::Tcp(stream) => {
                 stream.peer_addr().map_or_else(|error| error.to_string(), |address| address.to_string())
             }
-            UnregisteredSocket::Unix(_) => "a Unix socket".to_owned(),
+            AcceptedSocket::Unix(_) => "a Unix socket".to_owned(),
+            AcceptedSocket::Registered(socket) => {
+                socket.peer_address().map(|address| address.to_string()).unwrap_or_default()
+            }
         }
     }
 
@@ -191,8 +210,9 @@ impl AcceptedConnection {
     pub fn register(self) -> io::Result<(Socket, ConnectionPermit)> {
         let hops = HopChain::take_for_source(|| self.stream.source());
         let socket = match self.stream {
-            UnregisteredSocket::Tcp(stream) => AsyncTcpStream::from_std(stream).map(Socket::Tcp),
-            UnregisteredSocket::Unix(stream) => UnixStream::from_std(stream).map(Socket::Unix),
+            AcceptedSocket::Tcp(stream) => AsyncTcpStream::from_std(stream).map(Socket::Tcp),
+            AcceptedSocket::Unix(stream) => UnixStream::from_std(stream).map(Socket::Unix),
+            AcceptedSocket::Registered(socket) => return Ok((socket, self.permit)),
         }?;
         Ok((socket, ConnectionPermit { hops, ..self.permit }))
     }
@@ -207,7 +227,7 @@ pub async fn maybe_accept_tls(socket: Socket, tls: Option<&TlsServer>) -> io::Re
     }
 }
 
-impl UnregisteredSocket {
+impl AcceptedSocket {
     fn source(&self) -> Option<ConnectionSource> {
         match self {
             Self::Tcp(stream) => {
@@ -216,6 +236,7 @@ impl UnregisteredSocket {
             Self::Unix(stream) => {
                 stream.peer_addr().ok()?.as_abstract_name().map(|name| ConnectionSource::Unix(name.to_vec()))
             }
+            Self::Registered(_) => None,
         }
     }
 }
@@ -248,12 +269,21 @@ mod tests {
         (socket, address)
     }
 
+    fn start(
+        socket: SocketHandle,
+        workers: &Workers,
+        stop: CancellationToken,
+    ) -> (AbortOnDropHandle<()>, Vec<mpsc::Receiver<AcceptedConnection>>) {
+        let (senders, queues) = workers.worker_handles().iter().map(|_| mpsc::channel(16)).unzip();
+        (Acceptor::start(socket, workers, senders, stop).unwrap(), queues)
+    }
+
     #[tokio::test]
     async fn dispatches_to_least_loaded_worker() {
         let workers = Workers::start(2).unwrap();
         let (socket, address) = bind_loopback();
         let stop = CancellationToken::new();
-        let (task, mut queues) = Acceptor::start(socket, &workers, stop.clone()).unwrap();
+        let (task, mut queues) = start(socket, &workers, stop.clone());
 
         let mut clients = Vec::new();
         let mut connections = Vec::new();
@@ -262,17 +292,17 @@ mod tests {
             connections.push(queues[round % 2].recv().await.unwrap());
         }
         let has_keepalive = |accepted: &AcceptedConnection| match &accepted.stream {
-            UnregisteredSocket::Tcp(stream) => {
+            AcceptedSocket::Tcp(stream) => {
                 let socket = SockRef::from(stream);
                 socket.keepalive().unwrap()
                     && socket.tcp_keepalive_time().unwrap() == Keepalive::default().idle
             }
-            UnregisteredSocket::Unix(_) => false,
+            AcceptedSocket::Unix(_) | AcceptedSocket::Registered(_) => false,
         };
         assert!(connections.iter().all(has_keepalive), "accepted sockets should have keepalive enabled");
         let has_nodelay = |accepted: &AcceptedConnection| match &accepted.stream {
-            UnregisteredSocket::Tcp(stream) => SockRef::from(stream).tcp_nodelay().unwrap(),
-            UnregisteredSocket::Unix(_) => false,
+            AcceptedSocket::Tcp(stream) => SockRef::from(stream).tcp_nodelay().unwrap(),
+            AcceptedSocket::Unix(_) | AcceptedSocket::Registered(_) => false,
         };
         assert!(connections.iter().all(has_nodelay), "accepted sockets should have TCP_NODELAY set");
         assert!(workers.worker_handles().iter().all(|worker| worker.connections() == 2));
@@ -289,7 +319,7 @@ mod tests {
         let _clients: Vec<_> = (0..5).map(|_| TcpStream::connect(address).unwrap()).collect();
         let stop = CancellationToken::new();
         stop.cancel();
-        let (task, mut queues) = Acceptor::start(socket, &workers, stop).unwrap();
+        let (task, mut queues) = start(socket, &workers, stop);
         task.await.unwrap();
         let mut accepted = 0;
         while queues[0].recv().await.is_some() {
@@ -309,7 +339,7 @@ mod tests {
         for _ in 0..2 {
             let (socket, address) = bind_loopback();
             let client = TcpStream::connect(address).unwrap();
-            let (task, queues) = Acceptor::start(socket, &workers, stop.clone()).unwrap();
+            let (task, queues) = start(socket, &workers, stop.clone());
             task.await.unwrap();
             connections.push((client, queues));
         }

@@ -3,7 +3,7 @@
 
 use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use crds::units::Address;
+use crds::{mesh::EdgeProtocol, units::Address};
 use futures::{StreamExt, stream::FuturesUnordered};
 use rustix::net::SocketAddrUnix;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
@@ -14,7 +14,10 @@ use tokio::{
 };
 
 use super::{
-    AsyncTcpStream, HopChain, Socket as Connected, Stream, hop_chain::ConnectionSource, tls::TlsPeer,
+    AsyncTcpStream, HopChain, Socket as Connected, Stream,
+    hop_chain::ConnectionSource,
+    mesh::{TunnelCall, TunnelPeer, TunnelProtocol},
+    tls::TlsPeer,
 };
 
 /// Delay before the next address of a server is tried, as recommended by RFC 8305.
@@ -38,12 +41,26 @@ pub struct ConnectTarget<'a> {
     pub host: Option<&'a str>,
     /// The listeners that the connection has already passed through, for loop detection.
     pub hops: Option<&'a Arc<HopChain>>,
+    /// Set if the server may have to be reached through a mesh tunnel.
+    pub tunnel: Option<&'a Arc<TunnelPeer>>,
 }
 
 impl<'a> ConnectTarget<'a> {
     /// Creates a target with a single address.
     pub fn new(address: &'a Address, tls: Option<&'a TlsPeer>) -> Self {
-        Self { address, alternate_addresses: &[], tls, direct_tls: false, host: None, hops: None }
+        Self {
+            address,
+            alternate_addresses: &[],
+            tls,
+            direct_tls: false,
+            host: None,
+            hops: None,
+            tunnel: None,
+        }
+    }
+
+    fn port(&self) -> u16 {
+        self.address.ip().map_or(0, |address| address.port())
     }
 }
 
@@ -58,17 +75,29 @@ pub async fn connect(
     limit: Duration,
 ) -> io::Result<Stream> {
     let deadline = Instant::now() + limit;
-    let connecting = async {
-        match target.alternate_addresses {
-            [] => connect_address(target.address, target.hops, false).await,
-            _ => connect_any(target, false).await,
-        }
-    };
     let timeout_error = |message: &str| {
         io::Error::new(io::ErrorKind::TimedOut, format!("{message} within {} ms", limit.as_millis()))
     };
-    let mut socket =
-        timeout_at(deadline, connecting).await.map_err(|_| timeout_error("no response to connect"))??;
+    let connect_directly = || async {
+        let connecting = async {
+            match target.alternate_addresses {
+                [] => connect_address(target.address, target.hops, false).await,
+                _ => connect_any(target, false).await,
+            }
+        };
+        timeout_at(deadline, connecting).await.map_err(|_| timeout_error("no response to connect"))?
+    };
+    let mut socket = match target.tunnel {
+        None => connect_directly().await?,
+        Some(peer) => {
+            // Only HTTP clients offer ALPN protocols. Their own TLS hides the requests from the peer's sidecar.
+            let counted_as = if alpn.is_empty() { EdgeProtocol::Tcp } else { EdgeProtocol::Http };
+            let is_visible_http = counted_as == EdgeProtocol::Http && target.tls.is_none();
+            let protocol = if is_visible_http { TunnelProtocol::Http } else { TunnelProtocol::Opaque };
+            let call = TunnelCall { port: target.port(), protocol, counted_as: Some(counted_as), deadline };
+            Box::pin(peer.connect(call, connect_directly)).await?
+        }
+    };
     if !preface.is_empty() {
         let written = timeout_at(deadline, socket.write_all(preface)).await;
         written.map_err(|_| timeout_error("the server did not accept the PROXY protocol header"))??;
@@ -85,10 +114,19 @@ pub async fn connect(
 /// reset. The application never sees a connection, which matters because databases count aborted connections
 /// as errors.
 pub async fn probe_half_open(target: ConnectTarget<'_>, limit: Duration) -> io::Result<()> {
-    let result = timeout_at(Instant::now() + limit, connect_any(target, true)).await;
-    match result.map_err(|_| io::ErrorKind::TimedOut)?? {
+    let deadline = Instant::now() + limit;
+    let connect_directly = || async {
+        timeout_at(deadline, connect_any(target, true)).await.map_err(|_| io::ErrorKind::TimedOut)?
+    };
+    let call =
+        TunnelCall { port: target.port(), protocol: TunnelProtocol::Probe, counted_as: None, deadline };
+    let socket = match target.tunnel {
+        None => connect_directly().await?,
+        Some(peer) => Box::pin(peer.connect(call, connect_directly)).await?,
+    };
+    match socket {
         Connected::Tcp(stream) => SockRef::from(&stream).set_linger(Some(Duration::ZERO)),
-        Connected::Unix(_) => Ok(()),
+        Connected::Unix(_) | Connected::Tunnel(_) => Ok(()),
     }
 }
 
@@ -160,7 +198,7 @@ fn connect_unix_with_hops(address: &Address, path: &Path, hops: &Arc<HopChain>) 
     UnixStream::from_std(socket.into())
 }
 
-async fn connect_tcp(
+pub(crate) async fn connect_tcp(
     address: &Address,
     ip: SocketAddr,
     hops: Option<&Arc<HopChain>>,

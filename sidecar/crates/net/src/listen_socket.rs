@@ -11,9 +11,12 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
-    AcceptedConnection, HopChain, Keepalive, ListenerEndpoint, Workers, accept::Acceptor,
+    AcceptedConnection, ConnectionFeeder, HopChain, Keepalive, ListenerEndpoint, Workers, accept::Acceptor,
     handover::SocketHandle,
 };
+
+/// Maximum accepted connections waiting for a worker. Further connections stay in the socket's backlog.
+const WORKER_QUEUE_CAPACITY: usize = 1024;
 
 /// The lifecycle phase of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +77,9 @@ pub struct ListenSocket {
     socket: Option<SocketHandle>,
     phase: watch::Sender<ListenerPhase>,
     stop: CancellationToken,
-    acceptor: AbortOnDropHandle<()>,
+    acceptor: Option<AbortOnDropHandle<()>>,
+    /// Keeps the workers' queues open until the drain starts.
+    senders: Vec<mpsc::Sender<AcceptedConnection>>,
     /// Nothing is sent on this channel. It closes when all workers have closed their last connection and
     /// dropped their senders.
     connections_closed_rx: mpsc::Receiver<()>,
@@ -91,37 +96,59 @@ impl ListenSocket {
         let bind_error =
             |source| BindError { listener_name: name.to_owned(), address: address.clone(), source };
         let socket = SocketHandle::open(address).map_err(bind_error)?;
-        let address = socket.address().clone();
-        let stop = CancellationToken::new();
-        let (acceptor, queues) =
-            Acceptor::start(socket.clone(), workers, stop.clone()).map_err(bind_error)?;
+        let (mut listener, queues) = Self::without_socket(name, socket.address().clone(), workers);
+        let acceptor =
+            Acceptor::start(socket.clone(), workers, listener.senders.clone(), listener.stop.clone());
+        listener.acceptor = Some(acceptor.map_err(bind_error)?);
+        listener.socket = Some(socket);
+        tracing::info!(listener = name, address = %listener.address, "listening");
+        Ok((listener, queues))
+    }
+
+    /// Creates a listener that gets all of its connections from its [`feeder`](Self::feeder).
+    pub fn open_unbound(name: &str, workers: &Workers) -> (Self, Vec<WorkerQueue>) {
+        // No destination has port 0, so loop detection never takes a backend for this listener.
+        Self::without_socket(name, ([0, 0, 0, 0], 0).into(), workers)
+    }
+
+    fn without_socket(name: &str, address: Address, workers: &Workers) -> (Self, Vec<WorkerQueue>) {
         let phase = watch::Sender::new(ListenerPhase::Serving);
-        let (sender, done) = mpsc::channel(1);
+        let (connections_closed_tx, connections_closed_rx) = mpsc::channel(1);
         let hops = HopChain::register_listener(ListenerEndpoint {
             name: name.into(),
             address: address.clone(),
             is_udp: false,
         });
-        let queue = |queue| WorkerQueue {
-            queue,
-            hops: Arc::clone(&hops),
-            phase: phase.subscribe(),
-            connections_closed_tx: sender.clone(),
+        let new_queue = |_| {
+            let (sender, queue) = mpsc::channel(WORKER_QUEUE_CAPACITY);
+            let connections_closed_tx = connections_closed_tx.clone();
+            (
+                sender,
+                WorkerQueue {
+                    queue,
+                    hops: Arc::clone(&hops),
+                    phase: phase.subscribe(),
+                    connections_closed_tx,
+                },
+            )
         };
-        let queues = queues.into_iter().map(queue).collect();
-        tracing::info!(listener = name, %address, "listening");
-        Ok((
-            Self {
-                name: name.into(),
-                address,
-                socket: Some(socket),
-                phase,
-                stop,
-                acceptor,
-                connections_closed_rx: done,
-            },
-            queues,
-        ))
+        let (senders, queues) = workers.worker_handles().iter().map(new_queue).unzip();
+        let listener = Self {
+            name: name.into(),
+            address,
+            socket: None,
+            phase,
+            stop: CancellationToken::new(),
+            acceptor: None,
+            senders,
+            connections_closed_rx,
+        };
+        (listener, queues)
+    }
+
+    /// Returns a handle for passing connections to this listener that were accepted elsewhere.
+    pub fn feeder(&self) -> ConnectionFeeder {
+        ConnectionFeeder::new(&self.senders)
     }
 
     pub fn name(&self) -> &Arc<str> {
@@ -150,10 +177,13 @@ impl ListenSocket {
     /// aborted, and `connections` is called to log their number.
     pub async fn drain(mut self, limit: Duration, connections: impl Fn() -> usize) {
         self.socket = None;
+        self.senders.clear();
         self.stop.cancel();
         self.phase.send_replace(ListenerPhase::Draining);
         let drained = timeout(limit, async {
-            if (&mut self.acceptor).await.is_err() {
+            if let Some(acceptor) = &mut self.acceptor
+                && acceptor.await.is_err()
+            {
                 tracing::error!(listener = %self.name, "the accept task ended unexpectedly");
             }
             // Nothing is ever sent, so this returns once all senders are dropped.
@@ -181,7 +211,7 @@ mod tests {
         let (socket, _) = queue.queue.recv().await.unwrap().register().unwrap();
         match socket {
             Socket::Tcp(socket) => socket,
-            Socket::Unix(_) => panic!("not TCP"),
+            Socket::Unix(_) | Socket::Tunnel(_) => panic!("not TCP"),
         }
     }
 

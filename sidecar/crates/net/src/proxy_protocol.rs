@@ -38,12 +38,7 @@ pub struct ProxiedAddresses {
 impl ProxiedAddresses {
     /// Returns the addresses of an accepted TCP connection, or `None` for a Unix socket.
     pub fn from_socket(socket: &Socket) -> Option<Self> {
-        match socket {
-            Socket::Tcp(stream) => {
-                Some(Self { source: stream.peer_addr().ok()?, destination: stream.local_addr().ok()? })
-            }
-            Socket::Unix(_) => None,
-        }
+        Some(Self { source: socket.peer_address()?, destination: socket.local_address()? })
     }
 
     /// Transforms both IP addresses, keeping the ports.

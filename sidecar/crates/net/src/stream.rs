@@ -9,6 +9,7 @@ use std::{
     net::SocketAddr,
     os::fd::{AsFd, BorrowedFd},
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -16,18 +17,19 @@ use std::{
 use futures::FutureExt;
 use rustix::io::ioctl_fionread;
 use rustls::pki_types::CertificateDer;
-use socket2::SockRef;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf},
     net::UnixStream,
-    task::unconstrained,
     time::{Instant, sleep, timeout},
 };
-use tokio_rustls::{TlsStream, client, server};
+use tokio_rustls::{client, server};
 
 use super::{
-    AsyncTcpStream, Keepalive, options,
-    tls::{CertificateNames, explain_session_error},
+    AsyncTcpStream, Keepalive,
+    mesh::{Caller, Tunnel},
+    options,
+    tls::CertificateNames,
+    tls_session::TlsSession,
 };
 
 /// Initial and maximum interval for polling the number of unacknowledged bytes.
@@ -38,15 +40,7 @@ const ACK_POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(1),
 pub enum Stream {
     Plain(Socket),
     /// A TLS connection. It is boxed because a TLS session is much larger than a socket.
-    Tls(Box<TlsSession>),
-}
-
-/// A TLS stream that sends `close_notify` when dropped.
-#[derive(Debug)]
-pub struct TlsSession {
-    stream: TlsStream<Socket>,
-    /// Set once `close_notify` has been sent, or if it must not be sent.
-    skip_close_notify: bool,
+    Tls(Box<TlsSession<Socket>>),
 }
 
 /// A connected stream socket.
@@ -54,6 +48,14 @@ pub struct TlsSession {
 pub enum Socket {
     Tcp(AsyncTcpStream),
     Unix(UnixStream),
+    /// A tunnel to or from another sidecar of the mesh. Protocols treat it like a plaintext TCP connection.
+    Tunnel(Box<Tunnel>),
+}
+
+/// The socket that the kernel knows, which for a tunnel is its TCP connection.
+enum KernelSocket<'a> {
+    Tcp(&'a AsyncTcpStream),
+    Unix(&'a UnixStream),
 }
 
 impl Stream {
@@ -69,12 +71,23 @@ impl Stream {
     pub fn socket(&self) -> &Socket {
         match self {
             Self::Plain(socket) => socket,
-            Self::Tls(session) => session.stream.get_ref().0,
+            Self::Tls(session) => session.transport(),
         }
     }
 
     pub fn is_tls(&self) -> bool {
         matches!(self, Self::Tls(_))
+    }
+
+    /// Returns `true` if written data can stay in a buffer until it is flushed, and if the end of the data must
+    /// be signaled by a shutdown. This applies to TLS and to tunnels.
+    pub fn needs_flush(&self) -> bool {
+        matches!(self, Self::Tls(_) | Self::Plain(Socket::Tunnel(_)))
+    }
+
+    /// Returns the authenticated caller if the connection arrived through a mesh tunnel.
+    pub fn mesh_caller(&self) -> Option<&Arc<Caller>> {
+        self.socket().as_tunnel()?.caller()
     }
 
     /// Returns the peer's address, or `None` for a Unix socket.
@@ -86,17 +99,14 @@ impl Stream {
     pub fn alpn(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
-            Self::Tls(session) => session.stream.get_ref().1.alpn_protocol(),
+            Self::Tls(session) => session.alpn(),
         }
     }
 
     /// Returns the server name (SNI) from the client's ClientHello.
     pub fn server_name(&self) -> Option<&str> {
         match self {
-            Self::Tls(session) => match &session.stream {
-                TlsStream::Server(stream) => stream.get_ref().1.server_name(),
-                TlsStream::Client(_) => None,
-            },
+            Self::Tls(session) => session.server_name(),
             Self::Plain(_) => None,
         }
     }
@@ -107,11 +117,17 @@ impl Stream {
         CertificateNames::from_certificate(self.peer_certificates()?.first()?)
     }
 
+    /// Returns the name of the client for logs, from its certificate or else from its mesh tunnel.
+    pub fn client_id(&self) -> Option<Box<str>> {
+        let from_certificate = self.peer_identity().and_then(|identity| identity.client_id());
+        from_certificate.or_else(|| Some(self.mesh_caller()?.client_id().into()))
+    }
+
     /// Returns the peer's certificate chain, which may be empty, or `None` without TLS.
     pub fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
         match self {
             Self::Plain(_) => None,
-            Self::Tls(session) => Some(session.stream.get_ref().1.peer_certificates().unwrap_or_default()),
+            Self::Tls(session) => Some(session.peer_certificates()),
         }
     }
 
@@ -120,21 +136,29 @@ impl Stream {
     pub async fn wait_for_peer_close(&mut self) -> bool {
         self.socket().wait_for_peer_close().await;
         match self {
+            Self::Plain(Socket::Tunnel(tunnel)) => {
+                tunnel.session.peek().await.is_ok_and(|unread| !unread.is_empty())
+            }
             Self::Plain(socket) => ioctl_fionread(socket).is_ok_and(|unread| unread > 0),
-            Self::Tls(session) => session.stream.fill_buf().await.is_ok_and(|unread| !unread.is_empty()),
+            Self::Tls(session) => session.peek().await.is_ok_and(|unread| !unread.is_empty()),
         }
     }
 
     /// Makes dropping the connection send a reset instead of a clean close, which tells the peer that data is
     /// missing. Data that the peer has not [acknowledged](Self::wait_until_data_acked) yet is lost.
     pub fn reset_on_drop(&mut self) {
-        if let Self::Tls(session) = self {
-            session.skip_close_notify = true;
+        let socket = match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(session) => {
+                session.skip_close_notify();
+                session.transport_mut()
+            }
+        };
+        if let Socket::Tunnel(tunnel) = socket {
+            tunnel.session.skip_close_notify();
         }
-        if let Socket::Tcp(socket) = self.socket()
-            && let Err(error) = SockRef::from(socket).set_linger(Some(Duration::ZERO))
-        {
-            tracing::debug!(%error, "failed to set SO_LINGER; closing the connection without a reset");
+        if let KernelSocket::Tcp(socket) = socket.kernel_socket() {
+            socket.reset_on_close();
         }
     }
 
@@ -164,55 +188,61 @@ pub fn is_missing_close_notify(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::UnexpectedEof
 }
 
-impl Drop for TlsSession {
-    fn drop(&mut self) {
-        if !self.skip_close_notify {
-            // Best effort: if the send buffer is full, the peer is not reading anyway.
-            let _ = unconstrained(self.stream.shutdown()).now_or_never();
+impl Socket {
+    pub fn as_tunnel(&self) -> Option<&Tunnel> {
+        match self {
+            Self::Tunnel(tunnel) => Some(tunnel),
+            Self::Tcp(_) | Self::Unix(_) => None,
         }
     }
-}
 
-impl Socket {
+    fn kernel_socket(&self) -> KernelSocket<'_> {
+        match self {
+            Self::Tcp(stream) => KernelSocket::Tcp(stream),
+            Self::Unix(stream) => KernelSocket::Unix(stream),
+            Self::Tunnel(tunnel) => KernelSocket::Tcp(tunnel.session.transport()),
+        }
+    }
+
     /// Returns the peer's address, or `None` for a Unix socket.
     pub fn peer_address(&self) -> Option<SocketAddr> {
-        match self {
-            Self::Tcp(stream) => stream.peer_addr().ok(),
-            Self::Unix(_) => None,
+        match self.kernel_socket() {
+            KernelSocket::Tcp(stream) => stream.peer_addr().ok(),
+            KernelSocket::Unix(_) => None,
         }
     }
 
     /// Returns the local address, or `None` for a Unix socket.
     pub fn local_address(&self) -> Option<SocketAddr> {
-        match self {
-            Self::Tcp(stream) => stream.local_addr().ok(),
-            Self::Unix(_) => None,
+        match self.kernel_socket() {
+            KernelSocket::Tcp(stream) => stream.local_addr().ok(),
+            KernelSocket::Unix(_) => None,
         }
     }
 
     /// Returns `true` if the last write did not fill the send buffer.
     pub fn is_writable(&self) -> bool {
-        match self {
-            Self::Tcp(stream) => stream.is_writable(),
-            Self::Unix(stream) => stream.writable().now_or_never().is_some(),
+        match self.kernel_socket() {
+            KernelSocket::Tcp(stream) => stream.is_writable(),
+            KernelSocket::Unix(stream) => stream.writable().now_or_never().is_some(),
         }
     }
 
     /// Waits until the peer closes its write side or the connection fails.
     async fn wait_for_peer_close(&self) {
-        match self {
-            Self::Tcp(stream) => stream.wait_for_peer_close().await,
+        match self.kernel_socket() {
+            KernelSocket::Tcp(stream) => stream.wait_for_peer_close().await,
             // Wait for `PRIORITY` readiness, which is signaled when the peer closes its write side. Its other
             // cause, urgent data, does not occur on Unix sockets.
-            Self::Unix(stream) => drop(stream.ready(Interest::PRIORITY).await),
+            KernelSocket::Unix(stream) => drop(stream.ready(Interest::PRIORITY).await),
         }
     }
 
     /// Waits until the connection fails.
     pub async fn wait_for_error(&self) {
-        match self {
-            Self::Tcp(stream) => stream.wait_for_error().await,
-            Self::Unix(stream) => drop(stream.ready(Interest::ERROR).await),
+        match self.kernel_socket() {
+            KernelSocket::Tcp(stream) => stream.wait_for_error().await,
+            KernelSocket::Unix(stream) => drop(stream.ready(Interest::ERROR).await),
         }
     }
 
@@ -223,24 +253,26 @@ impl Socket {
 
     /// Returns `true` if the connection was reset.
     pub fn is_reset(&self) -> bool {
-        matches!(self, Self::Tcp(stream) if stream.peer_addr().is_err())
+        matches!(self.kernel_socket(), KernelSocket::Tcp(stream) if stream.peer_addr().is_err())
     }
 
     /// Enables TCP keepalive to detect a dead peer on an idle connection. This takes four system calls, so it
     /// is meant for long-lived connections. Accepted connections inherit it from the listening socket.
     pub fn enable_keepalive(&self, keepalive: &Keepalive) -> io::Result<()> {
-        match self {
-            Self::Tcp(stream) => keepalive.enable(stream),
-            Self::Unix(_) => Ok(()),
+        match self.kernel_socket() {
+            KernelSocket::Tcp(stream) => keepalive.enable(stream),
+            KernelSocket::Unix(_) => Ok(()),
         }
     }
 
     /// Sets `TCP_USER_TIMEOUT`, if configured, so that the kernel aborts the connection when sent data stays
     /// unacknowledged.
     pub fn set_user_timeout(&self, keepalive: &Keepalive) -> io::Result<()> {
-        match self {
-            Self::Tcp(stream) if keepalive.user_timeout.is_some() => keepalive.set_user_timeout(stream),
-            Self::Tcp(_) | Self::Unix(_) => Ok(()),
+        match self.kernel_socket() {
+            KernelSocket::Tcp(stream) if keepalive.user_timeout.is_some() => {
+                keepalive.set_user_timeout(stream)
+            }
+            KernelSocket::Tcp(_) | KernelSocket::Unix(_) => Ok(()),
         }
     }
 }
@@ -265,84 +297,21 @@ impl From<UnixStream> for Stream {
 
 impl From<client::TlsStream<Socket>> for Stream {
     fn from(stream: client::TlsStream<Socket>) -> Self {
-        TlsSession::new_stream(stream.into())
+        Self::Tls(Box::new(TlsSession::new(stream.into())))
     }
 }
 
 impl From<server::TlsStream<Socket>> for Stream {
     fn from(stream: server::TlsStream<Socket>) -> Self {
-        TlsSession::new_stream(stream.into())
-    }
-}
-
-impl TlsSession {
-    fn new_stream(stream: TlsStream<Socket>) -> Stream {
-        Stream::Tls(Box::new(Self { stream, skip_close_notify: false }))
-    }
-}
-
-impl AsyncRead for TlsSession {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer).map_err(explain_session_error)
-    }
-}
-
-impl TlsSession {
-    /// Replaces a write error with the TLS alert that the peer sent before closing the connection, if there
-    /// is one.
-    fn explain_write_error(&mut self, context: &mut Context<'_>, error: io::Error) -> io::Error {
-        // Read into an empty buffer, which processes pending TLS alerts without consuming application data.
-        match Pin::new(&mut self.stream).poll_read(context, &mut ReadBuf::new(&mut [])) {
-            Poll::Ready(Err(error)) if error.get_ref().is_some() => explain_session_error(error),
-            _ => explain_session_error(error),
-        }
-    }
-}
-
-impl AsyncWrite for TlsSession {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        written.map_err(|error| self.explain_write_error(context, error))
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        written.map_err(|error| self.explain_write_error(context, error))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        flushed.map_err(|error| self.explain_write_error(context, error))
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let closed = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.skip_close_notify |= closed.is_ready();
-        closed.map_err(explain_session_error)
+        Self::Tls(Box::new(TlsSession::new(stream.into())))
     }
 }
 
 impl AsFd for Socket {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        match self {
-            Self::Tcp(stream) => stream.as_fd(),
-            Self::Unix(stream) => stream.as_fd(),
+        match self.kernel_socket() {
+            KernelSocket::Tcp(stream) => stream.as_fd(),
+            KernelSocket::Unix(stream) => stream.as_fd(),
         }
     }
 }
@@ -353,18 +322,17 @@ impl AsFd for Stream {
     }
 }
 
-/// Delegates a call to the value in either enum variant.
+/// Delegates a call to the value in each enum variant.
 macro_rules! delegate {
-    ($self:ident, $first:ident | $second:ident, $inner:ident => $call:expr) => {
+    ($self:ident, $($variant:ident)|+, $inner:ident => $call:expr) => {
         match $self {
-            Self::$first($inner) => $call,
-            Self::$second($inner) => $call,
+            $(Self::$variant($inner) => $call,)+
         }
     };
 }
 
 macro_rules! impl_async_io {
-    ($kind:ty, $first:ident | $second:ident) => {
+    ($kind:ty, $($variant:ident)|+) => {
         impl AsyncRead for $kind {
             fn poll_read(
                 self: Pin<&mut Self>,
@@ -372,7 +340,7 @@ macro_rules! impl_async_io {
                 buffer: &mut ReadBuf<'_>,
             ) -> Poll<io::Result<()>> {
                 let this = self.get_mut();
-                delegate!(this, $first | $second, inner => Pin::new(inner).poll_read(context, buffer))
+                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_read(context, buffer))
             }
         }
 
@@ -383,7 +351,7 @@ macro_rules! impl_async_io {
                 bytes: &[u8],
             ) -> Poll<io::Result<usize>> {
                 let this = self.get_mut();
-                delegate!(this, $first | $second, inner => Pin::new(inner).poll_write(context, bytes))
+                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_write(context, bytes))
             }
 
             fn poll_write_vectored(
@@ -392,25 +360,25 @@ macro_rules! impl_async_io {
                 slices: &[IoSlice<'_>],
             ) -> Poll<io::Result<usize>> {
                 let this = self.get_mut();
-                delegate!(this, $first | $second, inner => Pin::new(inner).poll_write_vectored(context, slices))
+                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_write_vectored(context, slices))
             }
 
             fn is_write_vectored(&self) -> bool {
-                delegate!(self, $first | $second, inner => inner.is_write_vectored())
+                delegate!(self, $($variant)|+, inner => inner.is_write_vectored())
             }
 
             fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
                 let this = self.get_mut();
-                delegate!(this, $first | $second, inner => Pin::new(inner).poll_flush(context))
+                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_flush(context))
             }
 
             fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
                 let this = self.get_mut();
-                delegate!(this, $first | $second, inner => Pin::new(inner).poll_shutdown(context))
+                delegate!(this, $($variant)|+, inner => Pin::new(inner).poll_shutdown(context))
             }
         }
     };
 }
 
-impl_async_io!(Socket, Tcp | Unix);
+impl_async_io!(Socket, Tcp | Unix | Tunnel);
 impl_async_io!(Stream, Plain | Tls);

@@ -5,15 +5,19 @@ use std::{
     fmt,
     future::{pending, poll_fn},
     io::{self, IoSlice},
-    net::{Shutdown, SocketAddr, TcpStream},
+    net::{IpAddr, Shutdown, SocketAddr, TcpStream},
     os::fd::{AsFd, BorrowedFd},
     pin::Pin,
     sync::atomic::{AtomicBool, Ordering},
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use futures::FutureExt;
-use rustix::{io::Errno, net::SendFlags};
+use rustix::{
+    io::Errno,
+    net::{SendFlags, sockopt},
+};
 use socket2::Socket;
 use tokio::io::{
     AsyncRead, AsyncWrite, Interest, ReadBuf, Ready,
@@ -67,6 +71,21 @@ impl AsyncTcpStream {
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.get_ref().local_addr()
+    }
+
+    /// Returns the address that the client connected to before a kernel rule redirected the connection.
+    pub fn original_destination(&self) -> io::Result<SocketAddr> {
+        Ok(match self.local_addr()?.ip().to_canonical() {
+            IpAddr::V4(_) => sockopt::ip_original_dst(self)?.into(),
+            IpAddr::V6(_) => sockopt::ipv6_original_dst(self)?.into(),
+        })
+    }
+
+    /// Makes closing the socket send a reset.
+    pub(crate) fn reset_on_close(&self) {
+        if let Err(error) = sockopt::set_socket_linger(self, Some(Duration::ZERO)) {
+            tracing::debug!(%error, "failed to set SO_LINGER; closing the connection without a reset");
+        }
     }
 
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {

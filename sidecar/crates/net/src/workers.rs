@@ -43,6 +43,7 @@ struct WorkerThread {
 /// A handle to one worker thread.
 #[derive(Clone)]
 pub struct Worker {
+    index: usize,
     jobs: mpsc::UnboundedSender<Job>,
     connections: Arc<AtomicUsize>,
     runtime: Handle,
@@ -56,7 +57,7 @@ impl Workers {
 
     /// Like [`Self::start`], with a custom thread name prefix.
     pub fn start_named(name: &str, threads: usize) -> io::Result<Self> {
-        let start = |index| WorkerThread::start(format!("{name}-{index}"));
+        let start = |index| WorkerThread::start(name, index);
         let threads = (0..threads.max(1)).map(start).collect::<io::Result<_>>()?;
         let connection_limit = Arc::new(Semaphore::new(fd_limit::max_connections()));
         Ok(Self { threads, connection_limit, fd_quota: FdQuota::new(), listener_count: AtomicUsize::new(0) })
@@ -109,11 +110,11 @@ impl Workers {
 }
 
 impl WorkerThread {
-    fn start(name: String) -> io::Result<Self> {
+    fn start(name: &str, index: usize) -> io::Result<Self> {
         let (started, runtime) = std::sync::mpsc::sync_channel(1);
         let (jobs, mut queue) = mpsc::unbounded_channel::<Job>();
         let (stop, mut stopped) = oneshot::channel();
-        let handle = thread::Builder::new().name(name).spawn(move || {
+        let handle = thread::Builder::new().name(format!("{name}-{index}")).spawn(move || {
             // A local runtime never leaves its thread, so tasks need not be `Send` and waking them takes no
             // lock.
             let runtime =
@@ -135,7 +136,7 @@ impl WorkerThread {
             });
         })?;
         let runtime = runtime.recv().map_err(io::Error::other)??;
-        Ok(Self { worker: Worker { jobs, connections: Arc::default(), runtime }, stop, handle })
+        Ok(Self { worker: Worker { index, jobs, connections: Arc::default(), runtime }, stop, handle })
     }
 }
 
@@ -151,6 +152,11 @@ impl Worker {
     /// Returns the runtime handle, for registering sockets and spawning tasks on this worker.
     pub(super) fn runtime(&self) -> &Handle {
         &self.runtime
+    }
+
+    /// Returns the worker's position in [`Workers::worker_handles`].
+    pub(super) fn index(&self) -> usize {
+        self.index
     }
 
     pub fn connections(&self) -> usize {

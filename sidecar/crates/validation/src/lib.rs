@@ -14,6 +14,7 @@ mod kv;
 mod l4;
 mod lines;
 mod listeners;
+mod mesh;
 mod middleware;
 mod nesting;
 mod problem;

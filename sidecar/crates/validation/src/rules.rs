@@ -58,7 +58,7 @@ pub(super) fn check_listeners(listeners: &ListenerSet<'_>, admin_address: Socket
     problems
 }
 
-fn check_http_listener(listener: &HttpListener, scope: &mut FieldScope<'_>) {
+pub(super) fn check_http_listener(listener: &HttpListener, scope: &mut FieldScope<'_>) {
     if let Some(tls) = &listener.tls {
         check_listener_tls(tls, &mut scope.field("tls"));
     }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{
     InvalidConfig, Problem, check_nesting, diagnose, file_items, lines::LineIndex, listeners::ListenerSet,
-    middleware, routes, rules, schema_check, sockets, yaml,
+    mesh, middleware, routes, rules, schema_check, sockets, yaml,
 };
 
 /// Maximum size of a configuration in bytes, which is also the size limit of a ConfigMap.
@@ -88,6 +88,7 @@ impl Validator {
         problems.extend(sockets::check_missing_ports(&value));
         problems.extend(rules::check_identity_issuer_uses_https(&value));
         problems.extend(config.aws_credentials.iter().filter_map(rules::check_aws_credentials));
+        problems.extend(config.mesh.iter().flat_map(mesh::check_mesh));
         problems.extend(config.files.iter().flat_map(file_items::check_files));
         let mut template_errors: Vec<_> = config.files.iter().flat_map(file_items::check_templates).collect();
         if !self.template_errors_are_warnings {
@@ -102,7 +103,11 @@ impl Validator {
         warnings.extend(template_errors);
         warnings.extend(routes::shadowed_matches(&config.http));
         warnings.extend(middleware::warn_about_unenforced_user_rate_limits(&config.http));
-        if config.listeners().next().is_none() && config.kv.is_none() && config.files.is_none() {
+        if config.listeners().next().is_none()
+            && config.kv.is_none()
+            && config.files.is_none()
+            && config.mesh.is_none()
+        {
             warnings.push(Problem::for_field(
                 "http",
                 "there are no listeners, so the sidecar does nothing",

@@ -16,7 +16,9 @@ use std::{
 use arc_swap::ArcSwapOption;
 use crds::{config::BackendProtocol, units::Address};
 use parking_lot::Mutex;
-use sidecar_net::{ConnectTarget, HopChain, ListenerEndpoint, is_local_address, tls::TlsPeer};
+use sidecar_net::{
+    ConnectTarget, HopChain, ListenerEndpoint, is_local_address, mesh::TunnelPeer, tls::TlsPeer,
+};
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
@@ -51,7 +53,9 @@ pub struct Backend<D> {
     pub host_override: Option<Arc<str>>,
     /// The TLS peer to connect to, or `None` for plaintext.
     pub tls: Option<TlsPeer>,
-    /// The upstream HTTP protocol, or `None` for a non-HTTP backend.
+    /// Set in a meshed pod for the backends of Services.
+    pub tunnel: Option<Arc<TunnelPeer>>,
+    /// The upstream HTTP protocol. `None` for a non-HTTP backend, or to keep the version that each client uses.
     pub protocol: Option<BackendProtocol>,
     pub metrics: D,
     in_flight: AtomicUsize,
@@ -113,6 +117,7 @@ impl<D: Default> Backend<D> {
             host: None,
             host_override: None,
             tls,
+            tunnel: None,
             protocol: None,
             metrics: D::default(),
             in_flight: AtomicUsize::new(0),
@@ -160,6 +165,10 @@ impl<D: Default> Backend<D> {
         Self { health: AtomicU8::new(health.to_u8()), ..self }
     }
 
+    pub(super) fn with_tunnel(self, tunnel: Option<Arc<TunnelPeer>>) -> Self {
+        Self { tunnel, ..self }
+    }
+
     /// Sets the upstream HTTP protocol.
     pub(super) fn with_protocol(self, protocol: Option<BackendProtocol>) -> Self {
         Self { protocol, ..self }
@@ -170,7 +179,11 @@ impl<D> Backend<D> {
     /// Returns the addresses and TLS settings to connect with.
     pub fn target(&self) -> ConnectTarget<'_> {
         let alternate_addresses = self.alternate_addresses.as_deref().unwrap_or_default();
-        ConnectTarget { alternate_addresses, ..ConnectTarget::new(&self.address, self.tls.as_ref()) }
+        ConnectTarget {
+            alternate_addresses,
+            tunnel: self.tunnel.as_ref(),
+            ..ConnectTarget::new(&self.address, self.tls.as_ref())
+        }
     }
 
     /// Like [`target`](Self::target), for a connection that has already passed through the listeners in

@@ -12,7 +12,9 @@ use std::{
 use crds::{config::BackendProtocol, units::Address};
 use parking_lot::{Mutex, MutexGuard};
 use sidecar_net::{
-    ConnectTarget, probe_half_open,
+    ConnectTarget,
+    mesh::{TunnelPeer, TunnelTarget},
+    probe_half_open,
     tls::{TlsClient, TlsPeer},
 };
 use tokio::time::Instant;
@@ -43,6 +45,7 @@ struct CheckKey {
     host: Option<Arc<str>>,
     host_override: Option<Arc<str>>,
     tls: Option<Arc<TlsClient>>,
+    tunnel_target: Option<TunnelTarget>,
     protocol: Option<BackendProtocol>,
     config: Arc<HealthCheckConfig>,
 }
@@ -111,6 +114,7 @@ impl CheckKey {
             host: backend.host.clone(),
             host_override: backend.host_override.clone(),
             tls: backend.tls.as_ref().map(|peer| Arc::clone(peer.client())),
+            tunnel_target: backend.tunnel.as_ref().map(|peer| peer.target().clone()),
             protocol: backend.protocol,
             config: Arc::clone(config),
         }
@@ -119,6 +123,7 @@ impl CheckKey {
     /// Spawns the check loop, starting from the backend's current health status.
     fn spawn<D>(self, backend: &Backend<D>, subscribers: &Arc<CheckSubscribers>) -> AbortOnDropHandle<()> {
         let initial = backend.health();
+        let tunnel = backend.tunnel.clone();
         let subscribers = Arc::clone(subscribers);
         AbortOnDropHandle::new(tokio::spawn(async move {
             let config = &self.config;
@@ -139,13 +144,16 @@ impl CheckKey {
                     alternate_addresses: &alternates,
                     direct_tls: is_http_probe,
                     host: self.host.as_deref(),
+                    tunnel: tunnel.as_ref(),
                     ..ConnectTarget::new(&address, peer.as_ref())
                 };
                 let outcome = match probe
                     .check(target, self.protocol, &config.connection_preface, config.timeout)
                     .await
                 {
-                    Err(ProbeError::Refused) => Err(self.diagnose_refused_connection(&address).await),
+                    Err(ProbeError::Refused) => {
+                        Err(self.diagnose_refused_connection(&address, tunnel.as_ref()).await)
+                    }
                     outcome => outcome,
                 };
                 let get = if let Probe::Http(get) = &probe { Some(get) } else { None };
@@ -158,7 +166,11 @@ impl CheckKey {
 
     /// Determines whether only the health-check port refuses connections, or the traffic port does too. Panic
     /// mode needs to know, because it only uses backends that still accept connections.
-    async fn diagnose_refused_connection(&self, check_address: &Address) -> ProbeError {
+    async fn diagnose_refused_connection(
+        &self,
+        check_address: &Address,
+        tunnel: Option<&Arc<TunnelPeer>>,
+    ) -> ProbeError {
         let config = &self.config;
         let is_same_transport = matches!(config.probe, Probe::Udp(_)) == config.backend_uses_udp;
         if *check_address == self.address && is_same_transport {
@@ -169,8 +181,11 @@ impl CheckKey {
             return ProbeError::CheckPortRefused;
         }
         let alternates = self.alternate_addresses.as_deref().unwrap_or_default();
-        let target =
-            ConnectTarget { alternate_addresses: alternates, ..ConnectTarget::new(&self.address, None) };
+        let target = ConnectTarget {
+            alternate_addresses: alternates,
+            tunnel,
+            ..ConnectTarget::new(&self.address, None)
+        };
         match probe_half_open(target, config.timeout).await {
             Ok(()) => ProbeError::CheckPortRefused,
             Err(_) => ProbeError::Refused,

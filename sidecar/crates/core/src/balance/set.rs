@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crds::units::Address;
+use sidecar_net::mesh::{TunnelClient, TunnelTarget};
 use tokio::sync::watch;
 
 /// A snapshot of the discovered endpoints of one site.
@@ -21,6 +22,8 @@ pub struct BackendSet {
     /// The session affinity timeout. If set, all traffic goes to the same backend until the session has been
     /// idle for this long.
     pub affinity_timeout: Option<Duration>,
+    /// Set in a meshed pod, where endpoints that have a [`service`](Endpoint::service) may need a tunnel.
+    pub tunnels: Option<Arc<TunnelClient>>,
 }
 
 /// A handle for asking a discovery source to refresh because none of its backends can be reached.
@@ -62,6 +65,10 @@ pub struct Endpoint {
     pub is_cluster_ip: bool,
     /// The name of the pod that has this address, for display.
     pub pod_name: Option<Arc<str>>,
+    /// The UID of that pod, which tells it from an earlier pod with the same address.
+    pub pod_uid: Option<Arc<str>>,
+    /// The Service that the endpoint belongs to, as `NAMESPACE/NAME`.
+    pub service: Option<Arc<str>>,
 }
 
 /// A location relative to this sidecar's zone or node.
@@ -119,7 +126,19 @@ impl Endpoint {
             node_hint: Proximity::Unknown,
             is_cluster_ip: false,
             pod_name: None,
+            pod_uid: None,
+            service: None,
         }
+    }
+
+    /// Returns the endpoint as the target of a mesh tunnel, or `None` if it belongs to no Service.
+    pub(super) fn tunnel_target(&self) -> Option<TunnelTarget> {
+        Some(TunnelTarget {
+            service: self.service.clone()?,
+            address: self.address.ip()?,
+            pod_uid: self.pod_uid.clone(),
+            is_cluster_ip: self.is_cluster_ip,
+        })
     }
 
     /// Returns all addresses of the server, in the order in which they are tried.

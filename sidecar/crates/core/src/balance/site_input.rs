@@ -22,7 +22,7 @@ pub struct SiteInput {
     pub backends: watch::Receiver<Arc<BackendSet>>,
     /// TLS configuration for requests and health checks, or `None` for plaintext.
     pub tls: Option<Arc<TlsClient>>,
-    /// The upstream HTTP protocol, or `None` for a non-HTTP site.
+    /// The upstream HTTP protocol. `None` for a non-HTTP site, or to keep the version that each client uses.
     pub protocol: Option<BackendProtocol>,
 }
 

@@ -4,7 +4,10 @@
 use std::sync::Arc;
 
 use crds::{config::BackendProtocol, units::Address};
-use sidecar_net::tls::{TlsClient, TlsPeer};
+use sidecar_net::{
+    mesh::{TunnelClient, TunnelPeer, TunnelTarget},
+    tls::{TlsClient, TlsPeer},
+};
 use tokio::time::{Duration, Instant};
 
 use super::{
@@ -33,6 +36,7 @@ pub(super) struct BackendKey {
     tls: Option<Arc<TlsClient>>,
     protocol: Option<BackendProtocol>,
     host_override: Option<Arc<str>>,
+    tunnel_target: Option<TunnelTarget>,
 }
 
 impl BackendKey {
@@ -54,7 +58,13 @@ impl BackendKey {
             tls: input.tls.clone(),
             protocol: input.protocol,
             host_override: None,
+            tunnel_target: None,
         }
+    }
+
+    /// Makes the endpoint's pod part of the identity, because a tunnel leads to one particular pod.
+    pub(super) fn with_tunnel_target(self, tunnel_target: Option<TunnelTarget>) -> Self {
+        Self { tunnel_target, ..self }
     }
 
     /// Sets the `Host` to send in requests to the backend.
@@ -72,6 +82,7 @@ pub(super) struct BackendInit<'a> {
     pub(super) slow_start_since: Option<Instant>,
     /// The latency to assume until the first response, or 0 if unknown.
     pub(super) latency_micros: u64,
+    pub(super) tunnels: Option<&'a Arc<TunnelClient>>,
 }
 
 /// A listener's health-check settings, and the observers that receive the check results.
@@ -113,7 +124,9 @@ impl<D: Default + Send + Sync + 'static> TrackedBackend<D> {
         let backend = backend
             .with_host(endpoint.host.clone())
             .with_alternate_addresses(key.alternate_addresses.clone());
-        let backend = backend.with_host_override(key.host_override.clone());
+        let tunnel = init.tunnels.zip(key.tunnel_target.clone());
+        let tunnel = tunnel.map(|(client, target)| TunnelPeer::new(Arc::clone(client), target));
+        let backend = backend.with_host_override(key.host_override.clone()).with_tunnel(tunnel);
         Self {
             backend: Arc::new(backend.with_protocol(key.protocol).with_initial_health(init.health)),
             health: init.health,
@@ -319,6 +332,7 @@ mod tests {
             shared: &Arc::default(),
             slow_start_since: Some(Instant::now()),
             latency_micros: 0,
+            tunnels: None,
         };
         let endpoint = endpoint(None);
         let key = BackendKey::new(&"s".into(), &endpoint, &site_input(), Some(check_config));

@@ -11,7 +11,7 @@ mod tests;
 
 pub use kv::{KvSocket, KvSocketRole};
 pub use load::{ConfigWithWarnings, load, load_strict};
-pub use validated::{RuntimeConfig, ValidatedListener};
+pub use validated::{MeshEntry, RuntimeConfig, ValidatedListener};
 pub use validation::{
     DEFAULT_ROUTE_NAME, InvalidConfig, KV_STORE_DISPLAY_NAME, LineIndex, MAX_CONFIG_BYTES, Problem,
 };

@@ -13,7 +13,7 @@ use std::{
 use crds::{
     captured::CapturedPort,
     config::{
-        Acme, AwsCredentials, BackendSource, DnsBackend, Files, HttpListener, Identity, KvStore,
+        Acme, AwsCredentials, BackendSource, DnsBackend, Files, HttpListener, Identity, KvStore, Mesh,
         PolicyReference, SidecarConfig, TcpListener, TcpTimeouts, Transport, UdpListener, WeightedSource,
     },
     listener::ListenerView,
@@ -30,6 +30,7 @@ pub struct RuntimeConfig {
     identity: Option<Identity>,
     needs_identity: bool,
     pub(super) listeners: Vec<ValidatedListener>,
+    mesh: Option<Arc<Mesh>>,
     kv: Option<KvStore>,
     files: Option<Files>,
     aws_credentials: Option<AwsCredentials>,
@@ -44,6 +45,14 @@ pub enum ValidatedListener {
     Tcp(Arc<TcpListener>),
     Udp(Arc<UdpListener>),
     Kv(KvSocket),
+    MeshEntry(MeshEntry),
+}
+
+/// A captured port that has no listener of its own and belongs to a Service of the mesh.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MeshEntry {
+    pub name: String,
+    pub address: SocketAddr,
 }
 
 impl RuntimeConfig {
@@ -61,6 +70,7 @@ impl RuntimeConfig {
             identity: config.identity,
             needs_identity,
             listeners: http.chain(tcp).chain(udp).chain(kv).collect(),
+            mesh: config.mesh.map(Arc::new),
             kv: config.kv,
             files: config.files,
             aws_credentials: config.aws_credentials,
@@ -129,6 +139,16 @@ impl RuntimeConfig {
         self.blocked_listeners.iter().find(|(name, _)| name == listener).map(|(_, problem)| problem)
     }
 
+    pub fn mesh(&self) -> Option<&Arc<Mesh>> {
+        self.mesh.as_ref()
+    }
+
+    /// Returns the configuration without its mesh, for a pod that was created before the policy had one.
+    #[must_use]
+    pub fn without_mesh(self) -> Self {
+        Self { mesh: None, ..self }
+    }
+
     /// Returns the key-value store settings, if the store is enabled.
     pub fn kv(&self) -> Option<&KvStore> {
         self.kv.as_ref()
@@ -150,10 +170,15 @@ impl RuntimeConfig {
         self.listeners.iter().filter_map(ValidatedListener::acme)
     }
 
-    /// Returns the backend sources of all listeners and of the key-value store's peers, including duplicates.
+    /// Returns the backend sources of all listeners, the key-value store's peers and the mesh, including
+    /// duplicates.
     pub fn backend_sources(&self) -> impl Iterator<Item = &BackendSource> {
         let listeners = self.listeners.iter().flat_map(ValidatedListener::backend_sources).flatten();
-        listeners.chain(self.kv.iter().flat_map(KvStore::peer_sources)).map(|weighted| &weighted.source)
+        let mesh = self.mesh.iter().flat_map(|mesh| mesh.backend_sources());
+        listeners
+            .chain(self.kv.iter().flat_map(KvStore::peer_sources))
+            .chain(mesh)
+            .map(|weighted| &weighted.source)
     }
 }
 
@@ -164,6 +189,7 @@ impl ValidatedListener {
             Self::Tcp(tcp) => &tcp.name,
             Self::Udp(udp) => &udp.name,
             Self::Kv(socket) => socket.name(),
+            Self::MeshEntry(entry) => &entry.name,
         }
     }
 
@@ -173,6 +199,7 @@ impl ValidatedListener {
             Self::Tcp(tcp) => tcp.socket_address(),
             Self::Udp(udp) => udp.socket_address(),
             Self::Kv(socket) => socket.address(),
+            Self::MeshEntry(entry) => entry.address.into(),
         }
     }
 
@@ -196,7 +223,7 @@ impl ValidatedListener {
         match self {
             Self::Http(http) => http.tls.as_ref()?.acme.as_ref(),
             Self::Tcp(tcp) => tcp.tls.as_ref()?.settings.acme.as_ref(),
-            Self::Udp(_) | Self::Kv(_) => None,
+            Self::Udp(_) | Self::Kv(_) | Self::MeshEntry(_) => None,
         }
     }
 
@@ -217,7 +244,7 @@ impl ValidatedListener {
             Self::Http(http) => Some(http.view(index)),
             Self::Tcp(tcp) => Some(tcp.view(index)),
             Self::Udp(udp) => Some(udp.view(index)),
-            Self::Kv(_) => None,
+            Self::Kv(_) | Self::MeshEntry(_) => None,
         }
     }
 
@@ -228,7 +255,7 @@ impl ValidatedListener {
             Self::Http(http) => (&http.names, http.port.unwrap_or_default()),
             Self::Tcp(tcp) => (&tcp.names, tcp.port.unwrap_or_default()),
             Self::Udp(udp) => (&udp.names, udp.port),
-            Self::Kv(_) => return None,
+            Self::Kv(_) | Self::MeshEntry(_) => return None,
         };
         Some((names.captured.as_deref()?, port))
     }
@@ -250,7 +277,7 @@ impl ValidatedListener {
             Self::Http(http) => &http.names.target_ports,
             Self::Tcp(tcp) => &tcp.names.target_ports,
             Self::Udp(udp) => &udp.names.target_ports,
-            Self::Kv(_) => return false,
+            Self::Kv(_) | Self::MeshEntry(_) => return false,
         };
         transport == port.transport
             && self.captured_name_and_port().is_some_and(|(name, listener_port)| {
@@ -264,7 +291,7 @@ impl ValidatedListener {
             Self::Http(http) => Arc::make_mut(http).address = address,
             Self::Tcp(tcp) => Arc::make_mut(tcp).address = address,
             Self::Udp(udp) => Arc::make_mut(udp).address = address,
-            Self::Kv(_) => {}
+            Self::Kv(_) | Self::MeshEntry(_) => {}
         }
     }
 
@@ -281,7 +308,7 @@ impl ValidatedListener {
                 Self::Tcp(Arc::new(TcpListener { address, port: Some(port), ..tcp.as_ref().clone() }))
             }
             Self::Udp(udp) => Self::Udp(Arc::new(UdpListener { address, port, ..udp.as_ref().clone() })),
-            Self::Kv(socket) => Self::Kv(socket.clone()),
+            Self::Kv(_) | Self::MeshEntry(_) => self.clone(),
         }
     }
 }
@@ -289,8 +316,8 @@ impl ValidatedListener {
 /// Binds listeners to the local addresses that captured Service names are redirected to in this pod.
 ///
 /// Every captured port needs a listener. Otherwise, an application that listens on all addresses would
-/// receive its own outgoing calls. A port without a configured listener forwards to the address that DNS
-/// returns.
+/// receive its own outgoing calls. A port without a configured listener goes to the mesh, or else to the
+/// address that DNS returns.
 impl RuntimeConfig {
     /// Returns the configuration with one listener for each of the redirected `ports`. Listeners for Services
     /// that are not redirected in this pod are dropped.
@@ -314,10 +341,16 @@ impl RuntimeConfig {
                 continue;
             }
             let listener = position.map(|position| captured[position].with_captured_listen_address(port));
-            listeners.extend(listener.or_else(|| dns_passthrough(port)));
+            listeners.extend(listener.or_else(|| self.mesh_entry(port)).or_else(|| dns_passthrough(port)));
         }
         self.listeners = listeners;
         self
+    }
+
+    fn mesh_entry(&self, port: &CapturedPort) -> Option<ValidatedListener> {
+        self.mesh.as_ref()?.find_captured(port)?;
+        let name = format!("{}:{}", port.name, port.port);
+        Some(ValidatedListener::MeshEntry(MeshEntry { name, address: port.listen_addr }))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Merges the sets of a site's sources into one, and republishes it whenever one of them changes.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures::future::select_all;
 use tokio::sync::watch;
@@ -10,19 +10,21 @@ use super::{BackendSetReceiver, SourceSubscription};
 use crate::balance::{BackendSet, Endpoint, SourceHandle};
 
 /// Publishes the merged set until all receivers are dropped. Each subscription is paired with its weight.
+/// `base` is an empty set with the settings of the merged one.
 pub(super) fn spawn_merger(
     static_sets: Vec<BackendSet>,
     subscriptions: Vec<(Arc<SourceSubscription>, u32)>,
-    affinity_timeout: Option<Duration>,
+    base: BackendSet,
     tasks: &TaskTracker,
 ) -> BackendSetReceiver {
     let source = |(subscription, weight): &(Arc<SourceSubscription>, u32)| MergeInput {
         source: subscription.source.clone(),
+        service: subscription.service.clone(),
         weight: *weight,
         backends: subscription.backends.clone(),
     };
     let mut sources: Vec<MergeInput> = subscriptions.iter().map(source).collect();
-    let (sender, backends) = watch::channel(Arc::new(merge(&static_sets, &mut sources, affinity_timeout)));
+    let (sender, backends) = watch::channel(Arc::new(merge(&static_sets, &mut sources, &base)));
     if sources.is_empty() {
         return backends;
     }
@@ -40,7 +42,7 @@ pub(super) fn spawn_merger(
             if stopped {
                 return;
             }
-            let merged = merge(&static_sets, &mut sources, affinity_timeout);
+            let merged = merge(&static_sets, &mut sources, &base);
             sender.send_if_modified(|current| {
                 let modified = **current != merged;
                 if modified {
@@ -56,23 +58,21 @@ pub(super) fn spawn_merger(
 /// One discovery source of a site, with the weight that the site gives it.
 struct MergeInput {
     source: SourceHandle,
+    service: Option<Arc<str>>,
     weight: u32,
     backends: BackendSetReceiver,
 }
 
-fn merge(
-    static_sets: &[BackendSet],
-    sources: &mut [MergeInput],
-    affinity_timeout: Option<Duration>,
-) -> BackendSet {
-    let mut merged = BackendSet { synced: true, affinity_timeout, ..BackendSet::default() };
+fn merge(static_sets: &[BackendSet], sources: &mut [MergeInput], base: &BackendSet) -> BackendSet {
+    let mut merged = BackendSet { synced: true, ..base.clone() };
     for set in static_sets {
         append_set(&mut merged, set, Endpoint::clone);
     }
-    for MergeInput { source, weight, backends } in sources {
+    for MergeInput { source, service, weight, backends } in sources {
         merged.sources.push(source.clone());
         let map_endpoint = |endpoint: &Endpoint| Endpoint {
             host: Some(Arc::clone(&source.host)),
+            service: service.clone(),
             // Multiply, to preserve the relative weights of DNS records.
             weight: endpoint.weight.saturating_mul(*weight),
             ..endpoint.clone()

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod dns;
+mod headless;
 mod loop_filter;
 mod loops;
 mod merge;
@@ -24,14 +25,17 @@ use crds::{
     },
     units::HttpUrl,
 };
-use sidecar_net::{ListenerEndpoint, dns::DnsResolver, weak_map::WeakMap};
+use sidecar_net::{ListenerEndpoint, dns::DnsResolver, mesh::TunnelClient, weak_map::WeakMap};
 use tokio::sync::watch;
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
 };
 
-pub use self::loops::ListenerGraph;
+pub use self::{
+    headless::{HeadlessPod, HeadlessPods},
+    loops::ListenerGraph,
+};
 use self::{loop_filter::LoopFilter, service::ApiOutage};
 use crate::{
     balance::{BackendSet, Endpoint, SourceHandle, UnavailableSource},
@@ -52,6 +56,7 @@ pub struct Discovery {
     locality: Locality,
     subscriptions: WeakMap<SourceKey, SourceSubscription>,
     loop_filter: LoopFilter,
+    tunnels: Option<Arc<TunnelClient>>,
 }
 
 /// The node and zone of this process, if known.
@@ -72,6 +77,8 @@ enum SourceKey {
 struct SourceSubscription {
     backends: BackendSetReceiver,
     source: SourceHandle,
+    /// The Service as `NAMESPACE/NAME`, or `None` for a DNS name.
+    service: Option<Arc<str>>,
     outage: watch::Receiver<Option<ApiOutage>>,
     _task: DropGuard,
 }
@@ -93,12 +100,18 @@ impl Discovery {
             locality: Locality::default(),
             subscriptions: WeakMap::default(),
             loop_filter: LoopFilter::default(),
+            tunnels: None,
         }
     }
 
     /// Sets the local node and zone, for topology-aware routing.
     pub fn with_locality(self, locality: Locality) -> Self {
         Self { locality, ..self }
+    }
+
+    /// Makes the HTTP and TCP listeners reach the Services of the mesh through `tunnels`.
+    pub fn with_tunnels(self, tunnels: Option<Arc<TunnelClient>>) -> Self {
+        Self { tunnels, ..self }
     }
 
     /// Sets the URL of the operator's relay, which proxies Service watches. With `None`, watches go directly
@@ -113,8 +126,29 @@ impl Discovery {
         listener: &ListenerEndpoint,
         sources: &[WeightedSource],
     ) -> BackendSetReceiver {
-        let discovered = self.subscribe(sources);
+        let tunnels = self.tunnels.clone().filter(|_| !listener.is_udp);
+        let discovered = self.subscribe_with_tunnels(sources, tunnels, None);
         self.loop_filter.filter(listener, discovered, &self.tasks)
+    }
+
+    /// Like [`subscribe`](Self::subscribe), for a port of the mesh's Service `service` (`NAMESPACE/NAME`).
+    /// Static addresses count as pods of that Service. Saved backends are not restored, because the Service
+    /// may have been unused, and therefore unwatched, for hours.
+    pub fn subscribe_for_mesh(
+        &mut self,
+        service: &Arc<str>,
+        sources: &[WeightedSource],
+    ) -> BackendSetReceiver {
+        self.subscribe_with_tunnels(sources, self.tunnels.clone(), Some(service))
+    }
+
+    /// Watches the pods of a namespace's headless Services until the receiver and all its clones are dropped.
+    /// The value is `None` until they have been listed.
+    pub fn watch_headless_pods(&self, namespace: &str) -> watch::Receiver<Option<HeadlessPods>> {
+        let (sender, pods) = watch::channel(None);
+        let watching = headless::watch_pods(self.cluster.clone(), namespace.to_owned(), sender);
+        self.tasks.spawn(run_until_stopped(self.shutdown.clone(), watching));
+        pods
     }
 
     /// Describes the listeners whose backends all loop back to them, and the Services whose endpoints cannot
@@ -142,14 +176,27 @@ impl Discovery {
     /// Returns a receiver for the merged set of a site's sources. Its initial value contains everything
     /// discovered so far. The sources are watched until the receiver and all its clones are dropped.
     pub fn subscribe(&mut self, sources: &[WeightedSource]) -> BackendSetReceiver {
+        self.subscribe_with_tunnels(sources, None, None)
+    }
+
+    fn subscribe_with_tunnels(
+        &mut self,
+        sources: &[WeightedSource],
+        tunnels: Option<Arc<TunnelClient>>,
+        mesh_service: Option<&Arc<str>>,
+    ) -> BackendSetReceiver {
         let mut static_sets = Vec::new();
         let mut subscriptions = Vec::new();
+        let watch = |key| self.get_or_start_watch(key, mesh_service.is_none());
         for WeightedSource { source, weight } in sources {
             match source {
                 BackendSource::Addresses(patterns) => {
                     let addresses = patterns.iter().flat_map(|pattern| pattern.addresses());
-                    let endpoints = addresses
-                        .map(|address| Endpoint { weight: *weight, ..Endpoint::new(address.clone()) });
+                    let endpoints = addresses.map(|address| Endpoint {
+                        weight: *weight,
+                        service: mesh_service.cloned(),
+                        ..Endpoint::new(address.clone())
+                    });
                     static_sets.push(BackendSet {
                         endpoints: endpoints.collect(),
                         synced: true,
@@ -166,11 +213,9 @@ impl Discovery {
                     // Remove the affinity timeout from the key, so that sites that differ only in session
                     // affinity share one watch.
                     let service = ServiceBackend { session_affinity_timeout: None, ..service.clone() };
-                    subscriptions.push((self.get_or_start_watch(SourceKey::Service(service)), *weight))
+                    subscriptions.push((watch(SourceKey::Service(service)), *weight))
                 }
-                BackendSource::Dns(dns) => {
-                    subscriptions.push((self.get_or_start_watch(SourceKey::Dns(dns.clone())), *weight))
-                }
+                BackendSource::Dns(dns) => subscriptions.push((watch(SourceKey::Dns(dns.clone())), *weight)),
             }
         }
         let affinity_timeout = match sources {
@@ -179,23 +224,20 @@ impl Discovery {
             }
             _ => None,
         };
-        merge::spawn_merger(
-            static_sets,
-            subscriptions,
-            affinity_timeout.map(crds::units::Duration::as_std),
-            &self.tasks,
-        )
+        let affinity_timeout = affinity_timeout.map(crds::units::Duration::as_std);
+        let base = BackendSet { affinity_timeout, tunnels, ..BackendSet::default() };
+        merge::spawn_merger(static_sets, subscriptions, base, &self.tasks)
     }
 
-    fn get_or_start_watch(&self, source_key: SourceKey) -> Arc<SourceSubscription> {
-        let open = || Ok::<_, Infallible>(self.start_watch(&source_key));
+    fn get_or_start_watch(&self, source_key: SourceKey, restore: bool) -> Arc<SourceSubscription> {
+        let open = || Ok::<_, Infallible>(self.start_watch(&source_key, restore));
         let Ok(subscription) = self.subscriptions.get_or_try_insert_with(source_key.clone(), open);
         subscription
     }
 
-    fn start_watch(&self, source_key: &SourceKey) -> SourceSubscription {
+    fn start_watch(&self, source_key: &SourceKey, restore: bool) -> SourceSubscription {
         let key = source_key.persisted_set_key();
-        let initial = match self.state.load_backend_set(&key) {
+        let initial = match restore.then(|| self.state.load_backend_set(&key)).flatten() {
             Some(endpoints) => BackendSet { endpoints, synced: true, ..BackendSet::default() },
             None => BackendSet::default(),
         };
@@ -225,7 +267,13 @@ impl Discovery {
             })),
         };
         drop(task);
-        SourceSubscription { backends, source, outage, _task: stop.drop_guard() }
+        let service = match source_key {
+            SourceKey::Service(ServiceBackend { namespace, name, .. }) => {
+                Some(format!("{namespace}/{name}").into())
+            }
+            SourceKey::Dns(_) => None,
+        };
+        SourceSubscription { backends, source, service, outage, _task: stop.drop_guard() }
     }
 }
 

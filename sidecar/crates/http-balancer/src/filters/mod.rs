@@ -12,6 +12,7 @@ mod client_address;
 mod client_id;
 pub(super) mod forwarded_headers;
 mod local_endpoints;
+mod mesh_stats;
 mod rate_limit;
 pub(super) mod sidekick_page;
 pub(super) mod trace;
@@ -26,6 +27,7 @@ use sidecar_core::telemetry::{
     log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporters,
 };
 use sidecar_net::{
+    mesh::EdgeCounters,
     problem::{Problem, ok_or_record},
     tls::TlsServer,
 };
@@ -167,6 +169,8 @@ pub struct Filters {
     /// The retry policy for requests that match no route.
     pub(super) retry: RetryPolicy,
     trusted_proxies: TrustedProxies,
+    /// Counts the requests of a mesh Service that were not sent to any backend.
+    unsent_mesh_edge: Option<Arc<EdgeCounters>>,
     /// Route tables, newest first. An older table stays in use until the backends of the newer one have been
     /// resolved.
     route_tables: Vec<Arc<RoutingSnapshot>>,
@@ -234,9 +238,16 @@ impl Filters {
             authenticator,
             public_requests: public,
             cache: open_cache(config, &services.caches, previous),
+            unsent_mesh_edge: None,
             trusted_proxies: TrustedProxies::new(&config.settings.trusted_proxies),
             route_tables: route_tables.take(1 + MAX_PREVIOUS_ROUTE_TABLES).collect(),
         })
+    }
+
+    /// Counts the requests that are not sent to any backend on `edge`.
+    #[must_use]
+    pub fn with_unsent_mesh_edge(self, edge: Arc<EdgeCounters>) -> Self {
+        Self { unsent_mesh_edge: Some(edge), ..self }
     }
 
     /// Runs the remaining filters until one responds or has to wait.

@@ -53,6 +53,9 @@ pub(crate) enum Rejection {
     /// `has_token` is set if the client authenticated with a bearer token.
     #[error("access denied: the client is authenticated, but no allow rule matches it")]
     Forbidden { has_token: bool },
+    /// The `allow` rules of the backend's mesh do not admit this pod.
+    #[error("access denied by the mesh\n{attempts}")]
+    MeshDenied { attempts: String },
     #[error("token verification keys have not been fetched yet; see the sidecar's log for the cause")]
     KeysUnavailable,
     #[error("authentication is unavailable: {0}")]
@@ -134,7 +137,7 @@ impl Rejection {
             Self::NoRoute { .. } => StatusCode::NOT_FOUND,
             Self::InvalidRoute { .. } => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Unauthorized { .. } => StatusCode::UNAUTHORIZED,
-            Self::Forbidden { .. } => StatusCode::FORBIDDEN,
+            Self::Forbidden { .. } | Self::MeshDenied { .. } => StatusCode::FORBIDDEN,
         }
     }
 
@@ -148,7 +151,7 @@ impl Rejection {
             Self::TimedOut { .. } => RejectionCause::TimedOut,
             Self::RateLimited { .. } => RejectionCause::RateLimited,
             Self::Unauthorized { .. } => RejectionCause::Unauthorized,
-            Self::Forbidden { .. } => RejectionCause::Forbidden,
+            Self::Forbidden { .. } | Self::MeshDenied { .. } => RejectionCause::Forbidden,
             Self::KeysUnavailable => RejectionCause::KeysUnavailable,
             Self::NotCached => RejectionCause::NotCached,
             Self::NoRoute { .. } => RejectionCause::NoRoute,

@@ -255,7 +255,7 @@ impl BufferedStream {
                 Poll::Pending if body_written > 0 => return Poll::Ready(Ok(body_written)),
                 Poll::Pending => return Poll::Pending,
             };
-            self.output.needs_flush |= self.transport.is_tls();
+            self.output.needs_flush |= self.transport.needs_flush();
             self.bytes_written += written as u64;
             body_written += self.output.advance(written);
         }
@@ -265,7 +265,7 @@ impl BufferedStream {
                 written => body_written = written,
             }
             self.bytes_written += body_written as u64;
-            self.output.needs_flush |= self.transport.is_tls();
+            self.output.needs_flush |= self.transport.needs_flush();
         }
         if self.output.needs_flush && body_written == body.len() {
             match Pin::new(&mut self.transport).poll_flush(context) {

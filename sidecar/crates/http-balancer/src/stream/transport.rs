@@ -44,8 +44,8 @@ impl Transport {
         self.socket().and_then(Stream::alpn) == Some(b"h2")
     }
 
-    pub(crate) fn is_tls(&self) -> bool {
-        self.socket().is_some_and(Stream::is_tls)
+    pub(crate) fn needs_flush(&self) -> bool {
+        self.socket().is_some_and(Stream::needs_flush)
     }
 
     /// Returns `true` if this is a stream from an HTTP/2 client.

@@ -57,6 +57,8 @@ struct FailureLog {
     has_backend_timeout: bool,
     /// The site (group of backends) in which a backend was skipped because it was at its connection limit.
     site_at_connection_limit: Option<Arc<str>>,
+    /// The kind of the latest error in connecting to a backend of the mesh.
+    mesh_connect_error: Option<io::ErrorKind>,
     summary: String,
 }
 
@@ -133,7 +135,16 @@ impl AttemptHistory {
         let failures = self.failures_mut();
         failures.failed_connects.record(&pool.backend.site, error);
         failures.has_backend_timeout |= error.kind() == io::ErrorKind::TimedOut;
+        if pool.backend.tunnel.as_ref().is_some_and(|peer| peer.is_meshed()) {
+            failures.mesh_connect_error = Some(error.kind());
+            return self.record_failure(pool, &error.to_string());
+        }
         self.record_failure(pool, &describe_connect_error(error));
+    }
+
+    /// Returns why the request could not be sent to any backend of the mesh, if that is what happened.
+    pub(crate) fn mesh_connect_error(&self) -> Option<io::ErrorKind> {
+        self.failures.as_ref().filter(|_| self.is_request_unsent())?.mesh_connect_error
     }
 
     /// Records that the backend is at its connection limit.

@@ -605,6 +605,9 @@ impl Forwarder<'_> {
             BackendProtocol::Http2 if request.needs_upgrade() => RequiredProtocol::Http1,
             BackendProtocol::Http2 => RequiredProtocol::Http2,
             _ if self.requires_http1 => RequiredProtocol::Http1,
+            _ if pool.backend.protocol.is_none() && self.client.stream.transport.is_downstream_http2() => {
+                RequiredProtocol::Http2
+            }
             _ if request.is_grpc_call && !pool.is_http1_only() => RequiredProtocol::PreferHttp2,
             BackendProtocol::Auto if pool.backend.tls.is_some() => RequiredProtocol::Negotiated,
             BackendProtocol::Auto | BackendProtocol::Http1 => RequiredProtocol::Http1,
@@ -881,10 +884,11 @@ impl Forwarder<'_> {
             return ForwardError::Rejected(Rejection::NoBackend { listener, reasons });
         }
         let attempts = self.attempts.summary();
-        ForwardError::Rejected(if self.attempts.last_attempt_timed_out() {
-            Rejection::TimedOut { listener, attempts }
-        } else {
-            Rejection::BackendsFailed { listener, attempts }
+        ForwardError::Rejected(match self.attempts.mesh_connect_error() {
+            Some(io::ErrorKind::PermissionDenied) => Rejection::MeshDenied { attempts },
+            Some(_) => Rejection::NoBackend { listener, reasons: attempts },
+            None if self.attempts.last_attempt_timed_out() => Rejection::TimedOut { listener, attempts },
+            None => Rejection::BackendsFailed { listener, attempts },
         })
     }
 }

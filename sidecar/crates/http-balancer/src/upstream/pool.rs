@@ -42,6 +42,10 @@ const HTTP1_FALLBACK_DURATION: Duration = Duration::from_secs(10);
 /// How long to wait for END_STREAM after a complete response.
 const END_STREAM_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long an idle mesh tunnel is kept. The other sidecar never closes one first, and a new one costs a
+/// handshake.
+const TUNNEL_KEEP_ALIVE: Duration = Duration::from_secs(60);
+
 /// Listener state shared by all of its pools.
 pub(super) struct PoolContext {
     pub(super) limit_violations: Arc<LimitViolationReporter>,
@@ -68,6 +72,10 @@ pub(crate) struct ConnectionPool {
     end_stream_wait_tasks: RefCell<JoinSet<()>>,
     /// When the backend last answered an offer of HTTP/2 with HTTP/1.1.
     declined_http2_at: Cell<Option<Instant>>,
+    /// Whether every open connection is a tunnel that ends at the HTTP server of another sidecar.
+    has_only_tunnels: Cell<bool>,
+    /// Whether a connection to a backend of the mesh may still be open in plaintext.
+    has_plaintext: Cell<bool>,
     context: Rc<PoolContext>,
     /// Set once the backend has been removed. No more connections are pooled after that.
     closed: Cell<bool>,
@@ -93,6 +101,7 @@ pub(crate) struct UpstreamConnection {
     pub(crate) reused: bool,
     /// Whether a client has started connection-based authentication on it. If so, no other client may use it.
     pub(crate) is_pinned: bool,
+    is_tunnel: bool,
     /// Counts this connection toward the backend's open connections. `None` for an HTTP/2 stream, because its
     /// shared connection is counted separately.
     open_guard: Option<OpenConnectionGuard<BackendCounters>>,
@@ -119,6 +128,8 @@ impl ConnectionPool {
             http2: Http2Pool::default(),
             end_stream_wait_tasks: RefCell::default(),
             declined_http2_at: Cell::new(None),
+            has_only_tunnels: Cell::new(false),
+            has_plaintext: Cell::new(false),
             context: Rc::clone(context),
             closed: Cell::new(false),
             hop_chain: Arc::clone(hops),
@@ -162,6 +173,10 @@ impl ConnectionPool {
         keep_alive: Duration,
         excluded: &[Weak<Http2ClientConnection>],
     ) -> Option<Box<UpstreamConnection>> {
+        if self.has_plaintext.get() {
+            self.retire_plaintext();
+        }
+        let keep_alive = self.effective_keep_alive(keep_alive);
         if protocol != RequiredProtocol::Http1
             && let Some((stream, reused)) = self.http2.acquire_stream(now, keep_alive, excluded)
         {
@@ -255,6 +270,7 @@ impl ConnectionPool {
             return Ok(NewConnection::http1(stream, open_guard));
         }
         let started = Instant::now();
+        let is_plaintext = self.backend.tunnel.is_some() && stream.socket().as_tunnel().is_none();
         let settings = self.context.settings.load().backend_http2;
         let handshake = Http2ClientConnection::handshake(
             stream,
@@ -266,7 +282,11 @@ impl ConnectionPool {
         // The backend has accepted the connection, so waiting for its SETTINGS is treated like waiting for a
         // response.
         match timeout(timeouts.idle, self.http2.add(handshake, open_guard)).await {
-            Ok(Ok(link)) => Ok(Rc::new(NewConnection::Http2(link))),
+            Ok(Ok(link)) => {
+                // The pool may have retired its plaintext connections during the handshake.
+                self.has_plaintext.set(self.has_plaintext.get() || is_plaintext);
+                Ok(Rc::new(NewConnection::Http2(link)))
+            }
             Ok(Err(error)) if is_http2_speculative && error.kind() == io::ErrorKind::InvalidData => {
                 self.declined_http2_at.set(Some(Instant::now()));
                 let (stream, _, open_guard) =
@@ -304,7 +324,33 @@ impl ConnectionPool {
             Ok((stream, negotiated))
         });
         let (stream, negotiated) = opened.map_err(|error| self.record_connect_failure(error, started))?;
+        if self.backend.tunnel.is_some() {
+            self.has_plaintext.set(self.has_plaintext.get() || stream.socket().as_tunnel().is_none());
+            self.has_only_tunnels.set(!self.has_plaintext.get() && self.backend.tls.is_none());
+        }
         Ok((stream, negotiated, connecting.into_established()))
+    }
+
+    fn effective_keep_alive(&self, configured: Duration) -> Duration {
+        let is_extended = self.has_only_tunnels.get() && !configured.is_zero();
+        if is_extended { configured.max(TUNNEL_KEEP_ALIVE) } else { configured }
+    }
+
+    /// Stops reusing plaintext connections once the mesh has a tunnel to the backend, or requires one.
+    fn retire_plaintext(&self) {
+        let is_used = !self.is_empty() || self.backend.in_flight() > 0;
+        if self.has_plaintext.get()
+            && (!is_used || self.backend.tunnel.as_ref().is_some_and(|peer| !peer.may_reuse_plaintext()))
+        {
+            self.has_plaintext.set(false);
+            self.idle.borrow_mut().clear();
+            self.http2.close();
+        }
+    }
+
+    /// Returns `true` for a connection that was in use when [`Self::retire_plaintext`] emptied the pool.
+    fn is_retired_plaintext(&self, connection: &UpstreamConnection) -> bool {
+        self.backend.tunnel.is_some() && !self.has_plaintext.get() && !connection.is_tunnel
     }
 
     fn record_connect_failure(&self, error: io::Error, started: Instant) -> PoolError {
@@ -325,7 +371,8 @@ impl ConnectionPool {
         let can_pool = self.is_open()
             && idle.len() < MAX_IDLE_CONNECTIONS
             && connection.is_poolable()
-            && !connection.is_pinned;
+            && !connection.is_pinned
+            && !self.is_retired_plaintext(&connection);
         if can_pool && connection.stream.input().is_empty() {
             connection.reused = true;
             idle.push(IdleConnection { connection, since: now });
@@ -345,8 +392,10 @@ impl ConnectionPool {
 
     /// Drops connections that have closed or have been idle for `keep_alive`.
     pub(crate) fn evict_idle(&self, now: Instant, keep_alive: Duration) {
-        self.idle.borrow_mut().retain_mut(|idle| idle.is_reusable(now, keep_alive));
-        self.http2.evict_idle(now, keep_alive);
+        let effective = self.effective_keep_alive(keep_alive);
+        self.idle.borrow_mut().retain_mut(|idle| idle.is_reusable(now, effective));
+        self.http2.evict_idle(now, effective);
+        self.retire_plaintext();
         self.pools_by_hop_chain.borrow_mut().retain(|pool| {
             pool.evict_idle(now, keep_alive);
             Rc::strong_count(pool) > 1 || !pool.is_empty()
@@ -397,19 +446,20 @@ impl HasBackend for ConnectionPool {
 
 impl UpstreamConnection {
     fn new(stream: Stream, open_guard: OpenConnectionGuard<BackendCounters>) -> Box<Self> {
+        let is_tunnel = stream.socket().as_tunnel().is_some();
         let stream = BufferedStream::new(stream.into());
-        Box::new(Self { stream, reused: false, is_pinned: false, open_guard: Some(open_guard) })
+        Box::new(Self { stream, reused: false, is_pinned: false, is_tunnel, open_guard: Some(open_guard) })
     }
 
     /// Wraps a stream that does not belong to any pool.
     pub(crate) fn unpooled(stream: BufferedStream) -> Box<Self> {
-        Box::new(Self { stream, reused: false, is_pinned: false, open_guard: None })
+        Box::new(Self { stream, reused: false, is_pinned: false, is_tunnel: false, open_guard: None })
     }
 
     /// Wraps an HTTP/2 stream. `reused` tells whether its connection has served requests before.
     fn from_http2_stream(stream: UpstreamStream, reused: bool) -> Box<Self> {
         let stream = BufferedStream::new(Transport::Http2Upstream(Box::new(stream)));
-        Box::new(Self { stream, reused, is_pinned: false, open_guard: None })
+        Box::new(Self { stream, reused, is_pinned: false, is_tunnel: false, open_guard: None })
     }
 
     /// Returns `true` if the connection is reserved for the same client's next request.

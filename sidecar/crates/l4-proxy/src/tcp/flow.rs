@@ -193,7 +193,7 @@ impl Flow {
                     return Poll::Ready(Err(FlowError::EofWithoutData));
                 }
                 FlowState::Closing if self.close_mode == CloseMode::Reset => self.state = FlowState::Closed,
-                FlowState::Closing if self.close_mode == CloseMode::Close && !sink.is_tls() => {
+                FlowState::Closing if self.close_mode == CloseMode::Close && !sink.needs_flush() => {
                     self.state = FlowState::Closed;
                 }
                 FlowState::Closing => {

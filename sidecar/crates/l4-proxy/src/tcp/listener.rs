@@ -7,7 +7,7 @@ use crds::{config, units::Address};
 use parking_lot::Mutex;
 use sidecar_core::balance::{BackendList, Balancer, BalancerConfig, HealthChecks, ListenerStatus, SiteInput};
 use sidecar_net::{
-    BindError, ListenSocket, Workers,
+    BindError, ConnectionFeeder, ListenSocket, WorkerQueue, Workers,
     tls::{TlsClient, TlsServer},
 };
 use tokio::{
@@ -87,7 +87,18 @@ impl TcpListener {
         workers: &Workers,
         metrics: &Metrics,
     ) -> Result<Self, BindError> {
-        let (socket, queues) = ListenSocket::open(&config.name, &config.socket_address(), workers)?;
+        let socket = ListenSocket::open(&config.name, &config.socket_address(), workers)?;
+        Ok(Self::start(socket, config, parts, workers, metrics))
+    }
+
+    /// Like [`Self::open`], for a socket that is already open.
+    pub fn start(
+        (socket, queues): (ListenSocket, Vec<WorkerQueue>),
+        config: &config::TcpListener,
+        parts: TcpListenerParts,
+        workers: &Workers,
+        metrics: &Metrics,
+    ) -> Self {
         let workers = workers.worker_handles();
         let rules = BalancerConfig::for_tcp(config, parts.health_check_tls);
         let balancer = Balancer::start(
@@ -131,13 +142,17 @@ impl TcpListener {
             Rebalancer { picker: balancer.picker(), settings: Arc::clone(&settings), workers: senders };
         let rebalancer = AbortOnDropHandle::new(tokio::spawn(rebalancer.run()));
         let state = Arc::new(ReloadableState { balancer, routes, settings });
-        Ok(Self {
+        Self {
             socket,
             state,
             metrics: listener_metrics,
             pending_update: Mutex::default(),
             _rebalancer: rebalancer,
-        })
+        }
+    }
+
+    pub fn feeder(&self) -> ConnectionFeeder {
+        self.socket.feeder()
     }
 
     pub fn name(&self) -> &str {

@@ -69,7 +69,7 @@ impl<'a> AccessLogRecorder<'a> {
     pub(super) fn set_tls_info(&self, client: &Stream) {
         self.update(|context| {
             context.server_name = client.server_name().map(Into::into);
-            context.client_id = client.peer_identity().and_then(|identity| identity.client_id());
+            context.client_id = client.client_id();
         });
     }
 

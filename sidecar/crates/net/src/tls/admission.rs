@@ -12,10 +12,7 @@ use std::{
     time::Duration,
 };
 
-use rustls::{
-    CertificateError, Error,
-    pki_types::{CertificateDer, UnixTime},
-};
+use rustls::{CertificateError, Error, pki_types::CertificateDer};
 use slab::Slab;
 use tokio::{
     task::yield_now,
@@ -75,17 +72,8 @@ impl ClientAuthorization {
     /// TLS. `policy` must have been read before the handshake, so that a change during the handshake is
     /// noticed.
     pub fn new(certificates: Option<&[CertificateDer<'static>]>, policy: Option<ClientPolicyId>) -> Rc<Self> {
-        let presented = match certificates {
-            None => PresentedCredentials::PlainText,
-            Some([]) => PresentedCredentials::NoCertificate,
-            Some([leaf, intermediates @ ..]) => PresentedCredentials::Certificate {
-                leaf: leaf.clone(),
-                intermediates: intermediates.to_vec(),
-                handshake_time: UnixTime::now(),
-            },
-        };
         Rc::new(Self {
-            client_credentials: presented,
+            client_credentials: PresentedCredentials::new(certificates),
             last_allowing_policy: Cell::new(policy),
             state: Cell::default(),
         })

@@ -30,7 +30,7 @@ pub struct ClientPolicyId(u64);
 
 /// The credentials that a client presented when it connected.
 #[derive(Debug, Default)]
-pub(super) enum PresentedCredentials {
+pub(crate) enum PresentedCredentials {
     #[default]
     PlainText,
     NoCertificate,
@@ -39,6 +39,21 @@ pub(super) enum PresentedCredentials {
         intermediates: Vec<CertificateDer<'static>>,
         handshake_time: UnixTime,
     },
+}
+
+impl PresentedCredentials {
+    /// Records the chain of a client that has just connected, which is `None` without TLS.
+    pub(crate) fn new(certificates: Option<&[CertificateDer<'static>]>) -> Self {
+        match certificates {
+            None => Self::PlainText,
+            Some([]) => Self::NoCertificate,
+            Some([leaf, intermediates @ ..]) => Self::Certificate {
+                leaf: leaf.clone(),
+                intermediates: intermediates.to_vec(),
+                handshake_time: UnixTime::now(),
+            },
+        }
+    }
 }
 
 impl ClientPolicy {
@@ -63,7 +78,7 @@ impl ClientPolicy {
 
     /// Verifies a client's credentials. Validity periods are checked as of the client's handshake, so that an
     /// open connection is not closed when its certificate expires.
-    pub(super) fn verify(&self, presented: &PresentedCredentials) -> Result<(), Error> {
+    pub(crate) fn verify(&self, presented: &PresentedCredentials) -> Result<(), Error> {
         if self.allows_plain_text && matches!(presented, PresentedCredentials::PlainText) {
             return Ok(());
         }

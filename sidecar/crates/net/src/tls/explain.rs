@@ -7,7 +7,7 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, pki_type
 use super::peers::UntrustedPeerError;
 
 /// Replaces the message of a handshake error with an actionable one, keeping the error kind.
-pub(super) fn explain_handshake_error(error: io::Error) -> io::Error {
+pub(crate) fn explain_handshake_error(error: io::Error) -> io::Error {
     let text = match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(error) => format!("TLS: {}", describe_error(error)),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {

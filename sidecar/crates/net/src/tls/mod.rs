@@ -5,6 +5,7 @@
 //! connections whose client is no longer allowed. If the settings specify `identity` instead of files, both
 //! sides use [`MutualTls`].
 
+mod account;
 mod admission;
 mod alpn_challenge;
 mod anchors;
@@ -31,11 +32,13 @@ mod workload;
 
 use std::sync::{Arc, LazyLock};
 
+pub use account::Account;
 pub use admission::{ClientAuthRegistry, ClientAuthorization};
 pub use alpn_challenge::AlpnChallenge;
 pub use client::{TlsClient, TlsPeer, TlsStartMode};
+pub(super) use client_policy::PresentedCredentials;
 pub use client_policy::{ClientPolicy, ClientPolicyId};
-pub(super) use explain::explain_session_error;
+pub(super) use explain::{explain_handshake_error, explain_session_error};
 pub use hello::BufferedHello;
 pub use identity::CertificateNames;
 pub use issued::IssuedCertificate;

@@ -12,6 +12,8 @@ use super::CertificateNames;
 pub enum TrustedPeers {
     /// ServiceAccounts in the sidecar's own trust domain.
     Accounts(Vec<AccountPattern>),
+    /// Every ServiceAccount in the sidecar's own trust domain.
+    AnyAccount,
     /// Peers whose certificate has this DNS name, which identifies the pods of [one
     /// policy](crds::names::dns_san_for_policy).
     Group(String),
@@ -43,6 +45,9 @@ impl PeerAuthorizer {
                         && accounts.iter().any(|account| account.matches(&namespace, &name))
                 })
             }
+            TrustedPeers::AnyAccount => {
+                parse_spiffe_id(certificate).is_some_and(|(domain, ..)| domain == self.trust_domain)
+            }
             TrustedPeers::Group(group) => CertificateNames::from_certificate(certificate)
                 .is_some_and(|names| names.dns_names.contains(group)),
         };
@@ -64,6 +69,7 @@ impl fmt::Display for TrustedPeers {
                 }
                 Ok(())
             }
+            Self::AnyAccount => f.write_str("an account of this trust domain"),
             Self::Group(name) => f.write_str(name),
         }
     }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures::future::{pending, select_all};
+use sidecar_net::mesh::TunnelClient;
 use tokio::{
     sync::{mpsc, watch},
     time::{Duration, Instant, sleep_until},
@@ -270,9 +271,10 @@ impl<D: Default + Send + Sync + 'static> PickerUpdateTask<D> {
             let members = set.endpoints.iter().map(|endpoint| {
                 let host = self.spec.config.host_override(&name);
                 let key = BackendKey::new(&name, endpoint, site, self.spec.config.health_check(is_last_site))
-                    .with_host_override(host);
+                    .with_host_override(host)
+                    .with_tunnel_target(set.tunnels.as_ref().and_then(|_| endpoint.tunnel_target()));
                 current.insert(key.clone());
-                self.track_endpoint(key, endpoint, is_last_site, is_existing_site, now)
+                self.track_endpoint(key, endpoint, set.tunnels.as_ref(), is_last_site, is_existing_site, now)
             });
             let members = members.collect();
             states.push(SiteSnapshot { name, backend_set: set, backend_snapshots: members });
@@ -303,6 +305,7 @@ impl<D: Default + Send + Sync + 'static> PickerUpdateTask<D> {
         &mut self,
         key: BackendKey,
         endpoint: &Endpoint,
+        tunnels: Option<&Arc<TunnelClient>>,
         is_last_site: bool,
         is_existing_site: bool,
         now: Instant,
@@ -316,6 +319,7 @@ impl<D: Default + Send + Sync + 'static> PickerUpdateTask<D> {
         let init = BackendInit {
             health: if check_config.is_some() { config.initial_health } else { HealthStatus::Unknown },
             shared: &self.shared,
+            tunnels,
             slow_start_since: is_existing_site.then_some(now),
             latency_micros: if is_existing_site && config.uses_latency() {
                 self.initial_latency_micros(&key)

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use crds::config::{AddressFamily, ServiceBackend, Transport};
 use k8s_openapi::api::core::v1::Endpoints;
 
-use super::{ServiceEndpoints, pod_name};
+use super::{ServiceEndpoints, pod_name, pod_uid};
 use crate::balance::Endpoint;
 
 pub fn extract_endpoints(object: &Endpoints, service: &ServiceBackend) -> ServiceEndpoints {
@@ -22,6 +22,7 @@ pub fn extract_endpoints(object: &Endpoints, service: &ServiceBackend) -> Servic
             let ip = address.ip.parse::<IpAddr>().ok()?;
             (ip.is_ipv4() == (service.family == AddressFamily::IPv4)).then(|| Endpoint {
                 pod_name: pod_name(address.target_ref.as_ref()),
+                pod_uid: pod_uid(address.target_ref.as_ref()),
                 ..Endpoint::new((ip, port_number))
             })
         }));

@@ -25,7 +25,7 @@ use crate::{
     kubernetes::{Cluster, WatchErrorKind, WatchUpdate, watch_objects as follow_objects},
 };
 
-const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+pub(super) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// The endpoints that one EndpointSlice or Endpoints object contributes to a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -209,6 +209,11 @@ fn explain_no_backends(
 /// Returns the name in an endpoint's `targetRef`, if it refers to a pod.
 fn pod_name(target: Option<&ObjectReference>) -> Option<Arc<str>> {
     target.filter(|target| target.kind.as_deref() == Some("Pod"))?.name.as_deref().map(Arc::from)
+}
+
+/// Returns the UID in an endpoint's `targetRef`, if it refers to a pod.
+pub(super) fn pod_uid(target: Option<&ObjectReference>) -> Option<Arc<str>> {
+    target.filter(|target| target.kind.as_deref() == Some("Pod"))?.uid.as_deref().map(Arc::from)
 }
 
 fn unavailable_service(service: &ServiceBackend, message: String) -> UnavailableSource {

@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use crds::config::{AddressFamily, ServiceBackend, Transport};
 use k8s_openapi::api::discovery::v1::{EndpointConditions, EndpointPort, EndpointSlice};
 
-use super::{ServiceEndpoints, pod_name};
+use super::{ServiceEndpoints, pod_name, pod_uid};
 use crate::{
     balance::{Endpoint, Proximity},
     discovery::Locality,
@@ -50,6 +50,7 @@ pub fn extract_endpoints(
             zone_hint: proximity(zone, zones.map(|zone| zone.name.as_str())),
             node_hint: proximity(node, nodes.map(|node| node.name.as_str())),
             pod_name: pod_name(endpoint.target_ref.as_ref()),
+            pod_uid: pod_uid(endpoint.target_ref.as_ref()),
             ..Endpoint::new((ip, target_port))
         };
         // An endpoint without a node name does not count as local.

@@ -176,6 +176,13 @@ async fn saved_set_serves_until_first_list() {
         let mut backends = service_discovery(cluster, state()).subscribe(&[minio_source().into()]);
         wait_for_set(&mut backends, "the list", |set| !set.endpoints.is_empty()).await;
     }
+    {
+        // The mesh does not know the age of the saved set, so it waits for the list.
+        let (_fake, cluster) = FakeApi::start([ScriptedReply::Status(503)]).await;
+        let mut discovery = service_discovery(cluster, state());
+        let backends = discovery.subscribe_for_mesh(&"shop/minio".into(), &[minio_source().into()]);
+        assert!(!backends.borrow().synced && backends.borrow().endpoints.is_empty());
+    }
     let (fake, cluster) = FakeApi::start([ScriptedReply::Status(503), ScriptedReply::Status(503)]).await;
     let mut backends = service_discovery(cluster, state()).subscribe(&[minio_source().into()]);
     let set = backends.borrow().clone();

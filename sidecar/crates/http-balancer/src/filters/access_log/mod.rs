@@ -34,7 +34,7 @@ use self::{
     redact::QueryRedactor,
     span::SpanDetails,
 };
-use super::{FilterState, Filters, trace::TraceContext};
+use super::{FilterState, Filters, mesh_stats, trace::TraceContext};
 use crate::{context::RequestContext, message::RequestHead};
 
 /// A listener's access log: its format, filters and output.
@@ -238,6 +238,7 @@ impl Drop for RequestLog<'_> {
         {
             self.export_span(spans, trace);
         }
+        mesh_stats::record(self.filters, &self.context, self.request, self.started_at);
         // Drop the reference to the backend. Otherwise an idle client connection would keep a removed backend
         // in memory.
         self.context.backend.take();

@@ -11,7 +11,7 @@ use sidecar_core::balance::{
     BackendList, Balancer, BalancerConfig, HealthCheckCallback, HealthCheckEvent, HealthChecks,
     ListenerStatus, RetryBudget, SiteInput,
 };
-use sidecar_net::{BindError, ListenSocket, Workers, tls::TlsServer};
+use sidecar_net::{BindError, ConnectionFeeder, ListenSocket, WorkerQueue, Workers, tls::TlsServer};
 use tokio::{sync::watch, task::spawn_local};
 
 use super::{
@@ -56,8 +56,19 @@ impl Listener {
         workers: &Workers,
         metrics: Arc<HttpMetrics>,
     ) -> Result<Self, BindError> {
+        let socket = ListenSocket::open(&config.name, &config.socket_address(), workers)?;
+        Ok(Self::start(socket, config, resources, workers, &metrics))
+    }
+
+    /// Like [`Self::open`], for a socket that is already open.
+    pub fn start(
+        (socket, queues): (ListenSocket, Vec<WorkerQueue>),
+        config: &HttpListener,
+        resources: ListenerResources,
+        workers: &Workers,
+        metrics: &HttpMetrics,
+    ) -> Self {
         let ListenerResources { tls, filters, sites, health_checks } = resources;
-        let (socket, queues) = ListenSocket::open(&config.name, &config.socket_address(), workers)?;
         let workers = workers.worker_handles();
         let balancer_config = BalancerConfig::from(config).with_route_generation(filters.route_generation());
         let filters = watch::Sender::new(filters);
@@ -93,7 +104,11 @@ impl Listener {
             };
             worker.run(move || drop(spawn_local(worker_loop::run(input))));
         }
-        Ok(Self { socket, balancer, metrics: listener_metrics, tls, settings, filters })
+        Self { socket, balancer, metrics: listener_metrics, tls, settings, filters }
+    }
+
+    pub fn feeder(&self) -> ConnectionFeeder {
+        self.socket.feeder()
     }
 
     pub fn name(&self) -> &str {

@@ -108,7 +108,7 @@ impl<W: BorrowMut<BufferedStream>> SessionIo<W> {
             session.connection.consume_output(written);
             (self.wrote_output, self.needs_flush) = (true, true);
         }
-        if self.needs_flush && stream.is_tls() {
+        if self.needs_flush && stream.needs_flush() {
             // A flush error will surface again on the next operation.
             let _ = ready!(Pin::new(stream).poll_flush(context));
         }

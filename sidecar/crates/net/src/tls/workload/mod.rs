@@ -24,10 +24,9 @@ use x509_parser::parse_x509_certificate;
 
 use self::rotation::CaRotation;
 use super::{
-    PROVIDER,
+    Account, PROVIDER,
     anchors::verify_server_chain,
     material::{ConfiguredPath, KeyPair, KeyPairPaths, TlsFileContents, TlsPaths},
-    peers::parse_spiffe_id,
 };
 use crate::{
     clock::now,
@@ -65,8 +64,8 @@ pub struct IdentityCredentials {
 pub struct IdentityCertificate {
     certified_key: Arc<SingleCertAndKey>,
     chain: Vec<CertificateDer<'static>>,
-    /// The trust domain of the certificate's SPIFFE ID. Peers must be in the same one.
-    trust_domain: String,
+    /// The account in the certificate's SPIFFE ID. Peers must be in the same trust domain.
+    account: Account,
     /// The start of the validity period, as a Unix timestamp.
     not_before: i64,
     not_after: i64,
@@ -75,6 +74,11 @@ pub struct IdentityCertificate {
 impl WorkloadIdentity {
     pub fn current(&self) -> Option<Arc<IdentityCredentials>> {
         self.0.borrow().clone()
+    }
+
+    /// Returns the ServiceAccount that the certificate names, even if it has expired.
+    pub fn account(&self) -> Option<Account> {
+        self.current()?.certificate.as_ref().map(|certificate| certificate.account.clone())
     }
 
     /// Returns a receiver that is notified of each new snapshot.
@@ -128,7 +132,7 @@ impl IdentityCredentials {
 
 impl IdentityCertificate {
     pub fn trust_domain(&self) -> &str {
-        &self.trust_domain
+        &self.account.trust_domain
     }
 
     /// Returns the start and end of the validity period, as Unix timestamps.
@@ -144,15 +148,15 @@ impl IdentityCertificate {
 
     fn new(pair: KeyPair, path: &str) -> Result<Self, Problem> {
         let leaf = pair.certified_key.cert.first();
-        let parsed = leaf.and_then(|leaf| Some((parse_spiffe_id(leaf)?.0, parse_not_before(leaf)?)));
-        let Some((trust_domain, not_before)) = parsed else {
+        let parsed = leaf.and_then(|leaf| Some((Account::from_certificate(leaf)?, parse_not_before(leaf)?)));
+        let Some((account, not_before)) = parsed else {
             let remedy =
                 "it must have exactly one URI, of the form spiffe://cluster.local/ns/NAMESPACE/sa/ACCOUNT";
             return Err(Problem::new(format!("{path} does not identify a ServiceAccount"), remedy));
         };
         let chain = pair.certified_key.cert.clone();
         let certified = Arc::new(SingleCertAndKey::from(pair.certified_key));
-        Ok(Self { certified_key: certified, chain, trust_domain, not_before, not_after: pair.expires_at })
+        Ok(Self { certified_key: certified, chain, account, not_before, not_after: pair.expires_at })
     }
 
     /// Returns the trusted CA that has signed this certificate.

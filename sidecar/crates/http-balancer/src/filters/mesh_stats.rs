@@ -1,0 +1,46 @@
+//! Counts a finished request on the mesh's edges: that of its caller, and that of its backend.
+
+use std::time::Instant;
+
+use crds::mesh::EdgeProtocol;
+use sidecar_net::mesh::CallOutcome;
+
+use super::Filters;
+use crate::{context::RequestContext, message::RequestHead};
+
+pub(super) fn record(
+    filters: &Filters,
+    context: &RequestContext,
+    request: Option<&RequestHead>,
+    started_at: Instant,
+) {
+    let outcome = || CallOutcome {
+        has_failed: has_failed(context),
+        is_denied: false,
+        // The duration of an upgraded connection is not a latency.
+        latency: (context.status.get() != Some(101)).then(|| started_at.elapsed()),
+        grpc_method: request.filter(|request| request.is_grpc_call).map(RequestHead::path),
+    };
+    if let Some(caller) = &context.peer.mesh_caller {
+        caller.edge().record(&CallOutcome { is_denied: caller.is_denied(), ..outcome() });
+    }
+    match (&*context.backend.borrow(), &filters.unsent_mesh_edge) {
+        (Some(selected), _) => {
+            if let Some(peer) = &selected.backend().tunnel {
+                peer.record(EdgeProtocol::Http, &outcome());
+            }
+        }
+        (None, Some(edge)) => edge.record(&outcome()),
+        (None, None) => {}
+    }
+}
+
+/// Returns `true` for a server error and for a missing or incomplete response, unless the client gave up.
+fn has_failed(context: &RequestContext) -> bool {
+    let is_interrupted = context.failure_cause.get().is_some_and(|cause| cause != "ClientGone");
+    match context.effective_status() {
+        Some(500..) => true,
+        Some(400..500) => false,
+        _ => is_interrupted,
+    }
+}

@@ -1,0 +1,282 @@
+//! Counts the mesh's traffic by peer and Service. The counters are cumulative, and a ring of snapshots yields
+//! the recent part.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use crds::mesh::{Edge, EdgeKey, EdgeProtocol, EdgeStats, EdgeTransport, LATENCY_BOUNDS_MICROS};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Number of snapshots to keep. The oldest one is a minute old.
+const SNAPSHOT_COUNT: usize = 7;
+/// An edge is forgotten after this many snapshots without traffic.
+const MAX_IDLE_SNAPSHOTS: u32 = 60;
+/// Further edges are counted together under [`OVERFLOW_NAME`], so that callers cannot exhaust the memory.
+const MAX_EDGES: usize = 1024;
+const OVERFLOW_NAME: &str = "other";
+const MAX_FAILED_METHODS: usize = 16;
+const MAX_METHOD_LEN: usize = 200;
+
+/// All edges of this pod.
+#[derive(Debug)]
+pub struct EdgeTable(Mutex<TableState>);
+
+#[derive(Debug)]
+struct TableState {
+    edges: HashMap<EdgeKey, TrackedEdge>,
+    snapshot_times: VecDeque<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct TrackedEdge {
+    counters: Arc<EdgeCounters>,
+    /// The latest snapshots, oldest first. A new edge has fewer than the table.
+    snapshots: VecDeque<EdgeStats>,
+    idle_snapshots: u32,
+}
+
+/// The cumulative counters of one edge.
+#[derive(Debug, Default)]
+pub struct EdgeCounters {
+    requests: AtomicU64,
+    failures: AtomicU64,
+    denied: AtomicU64,
+    open_connections: AtomicU64,
+    latency: [AtomicU64; LATENCY_BOUNDS_MICROS.len() + 1],
+    latency_sum_micros: AtomicU64,
+    failed_methods: Mutex<BTreeMap<String, u64>>,
+}
+
+/// The result of one request, or of one attempt to open a TCP connection.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct CallOutcome<'a> {
+    pub has_failed: bool,
+    pub is_denied: bool,
+    pub latency: Option<Duration>,
+    /// The path of a gRPC call.
+    pub grpc_method: Option<&'a [u8]>,
+}
+
+/// Counts a connection as open until it is dropped.
+#[derive(Debug)]
+pub struct OpenEdgeGuard(Arc<EdgeCounters>);
+
+impl EdgeTable {
+    /// How often [`Self::take_snapshot`] must be called.
+    pub const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
+
+    /// Returns the counters of an edge. This takes a lock, so keep them for the life of a connection.
+    pub fn get(&self, key: EdgeKey) -> Arc<EdgeCounters> {
+        Arc::clone(&self.0.lock().entry(key).counters)
+    }
+
+    /// Advances the reporting period. `bypassed` has the connections that currently bypass the sidecar.
+    pub fn take_snapshot(&self, bypassed: Vec<EdgeKey>) {
+        let mut state = self.0.lock();
+        for (_, edge) in state.edges.iter().filter(|(key, _)| key.transport == EdgeTransport::Bypassed) {
+            edge.counters.open_connections.store(0, Relaxed);
+        }
+        for key in bypassed {
+            state.entry(key).counters.open_connections.fetch_add(1, Relaxed);
+        }
+        push_bounded(&mut state.snapshot_times, Instant::now());
+        state.edges.retain(|key, edge| {
+            let current = edge.counters.totals(key.protocol);
+            let is_idle = current.open_connections == 0
+                && edge.snapshots.back().is_some_and(|last| last.requests == current.requests);
+            edge.idle_snapshots = if is_idle { edge.idle_snapshots.saturating_add(1) } else { 0 };
+            push_bounded(&mut edge.snapshots, current);
+            edge.idle_snapshots < MAX_IDLE_SNAPSHOTS || Arc::strong_count(&edge.counters) > 1
+        });
+    }
+
+    /// Returns the length of the reporting period and the edges that were active during it, sorted by key.
+    pub fn recent(&self) -> (Duration, Vec<Edge>) {
+        let state = self.0.lock();
+        let edges = state.edges.iter().filter_map(|(key, edge)| {
+            let mut stats = edge.counters.totals(key.protocol);
+            if edge.snapshots.len() == state.snapshot_times.len() {
+                subtract(&mut stats, edge.snapshots.front()?);
+            }
+            if key.transport == EdgeTransport::Bypassed {
+                stats.open_connections = edge.snapshots.iter().map(|sample| sample.open_connections).max()?;
+            }
+            (stats.requests > 0 || stats.open_connections > 0).then(|| Edge { key: key.clone(), stats })
+        });
+        let mut edges: Vec<Edge> = edges.collect();
+        edges.sort_by(|a, b| a.key.cmp(&b.key));
+        (state.snapshot_times.front().map(Instant::elapsed).unwrap_or_default(), edges)
+    }
+
+    /// Returns every edge with its cumulative counters and the sum of its latencies.
+    pub fn totals(&self) -> Vec<(Edge, Duration)> {
+        let state = self.0.lock();
+        let totals = state.edges.iter().map(|(key, TrackedEdge { counters, .. })| {
+            let edge = Edge { key: key.clone(), stats: counters.totals(key.protocol) };
+            (edge, Duration::from_micros(counters.latency_sum_micros.load(Relaxed)))
+        });
+        totals.collect()
+    }
+}
+
+impl Default for EdgeTable {
+    fn default() -> Self {
+        Self(Mutex::new(TableState { edges: HashMap::new(), snapshot_times: [Instant::now()].into() }))
+    }
+}
+
+impl TableState {
+    fn entry(&mut self, mut key: EdgeKey) -> &mut TrackedEdge {
+        if self.edges.len() >= MAX_EDGES && !self.edges.contains_key(&key) {
+            key =
+                EdgeKey { peer: OVERFLOW_NAME.to_owned(), service: OVERFLOW_NAME.to_owned(), port: 0, ..key };
+        }
+        self.edges.entry(key).or_default()
+    }
+}
+
+impl EdgeCounters {
+    pub fn record(&self, outcome: &CallOutcome<'_>) {
+        self.requests.fetch_add(1, Relaxed);
+        if let Some(latency) = outcome.latency {
+            let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+            self.latency[LATENCY_BOUNDS_MICROS.partition_point(|bound| *bound < micros)]
+                .fetch_add(1, Relaxed);
+            self.latency_sum_micros.fetch_add(micros, Relaxed);
+        }
+        if outcome.is_denied {
+            self.denied.fetch_add(1, Relaxed);
+        }
+        if outcome.has_failed {
+            self.record_failure(outcome.grpc_method);
+        }
+    }
+
+    #[cold]
+    fn record_failure(&self, grpc_method: Option<&[u8]>) {
+        self.failures.fetch_add(1, Relaxed);
+        // Anyone who reaches the admin port can read the names, so accept only what gRPC allows in one.
+        let is_method = |path: &&[u8]| {
+            path.len() <= MAX_METHOD_LEN
+                && path.iter().all(|byte| byte.is_ascii_alphanumeric() || b"/._".contains(byte))
+        };
+        let Some(method) = grpc_method.filter(is_method).map(String::from_utf8_lossy) else { return };
+        let mut methods = self.failed_methods.lock();
+        if methods.len() < MAX_FAILED_METHODS || methods.contains_key(&*method) {
+            *methods.entry(method.into_owned()).or_default() += 1;
+        }
+    }
+
+    pub fn track_connection(self: &Arc<Self>) -> OpenEdgeGuard {
+        self.open_connections.fetch_add(1, Relaxed);
+        OpenEdgeGuard(Arc::clone(self))
+    }
+
+    fn totals(&self, protocol: EdgeProtocol) -> EdgeStats {
+        let buckets = self.latency.iter().filter(|_| protocol == EdgeProtocol::Http);
+        EdgeStats {
+            failures: self.failures.load(Relaxed),
+            denied: self.denied.load(Relaxed),
+            requests: self.requests.load(Relaxed),
+            open_connections: self.open_connections.load(Relaxed),
+            latency: buckets.map(|count| count.load(Relaxed)).collect(),
+            failed_methods: self.failed_methods.lock().clone(),
+        }
+    }
+}
+
+impl Drop for OpenEdgeGuard {
+    fn drop(&mut self) {
+        self.0.open_connections.fetch_sub(1, Relaxed);
+    }
+}
+
+fn push_bounded<T>(ring: &mut VecDeque<T>, item: T) {
+    if ring.len() == SNAPSHOT_COUNT {
+        ring.pop_front();
+    }
+    ring.push_back(item);
+}
+
+/// Reduces the counters of `stats` to what was added since `earlier`.
+fn subtract(stats: &mut EdgeStats, earlier: &EdgeStats) {
+    stats.requests -= earlier.requests;
+    stats.failures -= earlier.failures;
+    stats.denied -= earlier.denied;
+    stats.latency.iter_mut().zip(&earlier.latency).for_each(|(count, earlier)| *count -= earlier);
+    stats.failed_methods.retain(|method, count| {
+        *count -= earlier.failed_methods.get(method).unwrap_or(&0);
+        *count > 0
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use crds::mesh::Direction;
+
+    use super::*;
+
+    fn key(port: u16, transport: EdgeTransport) -> EdgeKey {
+        EdgeKey {
+            direction: Direction::Outbound,
+            peer: "shop/cart".to_owned(),
+            service: "shop/cart".to_owned(),
+            port,
+            protocol: EdgeProtocol::Http,
+            transport,
+        }
+    }
+
+    fn recent(table: &EdgeTable) -> Vec<EdgeStats> {
+        table.recent().1.into_iter().map(|edge| edge.stats).collect()
+    }
+
+    #[test]
+    fn report_covers_only_last_minute() {
+        let table = EdgeTable::default();
+        let edge = table.get(key(80, EdgeTransport::Tls));
+        let fail = |method: &str| {
+            let latency = Some(Duration::from_millis(1));
+            let grpc_method = Some(method.as_bytes());
+            edge.record(&CallOutcome { has_failed: true, is_denied: false, latency, grpc_method });
+        };
+        fail("/shop.Cart/Old");
+        (1..SNAPSHOT_COUNT).for_each(|_| table.take_snapshot(Vec::new()));
+        fail("/shop.Cart/Add");
+        fail("/shop.Cart/Add?token=secret");
+        assert_eq!(recent(&table)[0].requests, 3);
+        table.take_snapshot(Vec::new());
+        let stats = &recent(&table)[0];
+        assert_eq!((stats.requests, stats.failures, stats.latency[1]), (2, 2, 2));
+        assert_eq!(stats.failed_methods, [("/shop.Cart/Add".to_owned(), 1)].into());
+        assert_eq!(table.totals()[0].0.stats.requests, 3);
+    }
+
+    #[test]
+    fn sampled_edge_expires() {
+        let table = EdgeTable::default();
+        table.take_snapshot(vec![key(80, EdgeTransport::Bypassed); 2]);
+        (1..SNAPSHOT_COUNT).for_each(|_| table.take_snapshot(Vec::new()));
+        assert_eq!(recent(&table)[0].open_connections, 2);
+        table.take_snapshot(Vec::new());
+        assert_eq!(recent(&table), []);
+        (0..MAX_IDLE_SNAPSHOTS).for_each(|_| table.take_snapshot(Vec::new()));
+        assert!(table.totals().is_empty());
+    }
+
+    #[test]
+    fn excess_edges_share_one_entry() {
+        let table = EdgeTable::default();
+        (1..=2000).for_each(|port| table.get(key(port, EdgeTransport::Tls)).record(&CallOutcome::default()));
+        let stats = recent(&table);
+        assert_eq!(stats.len(), MAX_EDGES + 1);
+        assert_eq!(stats.iter().map(|stats| stats.requests).sum::<u64>(), 2000);
+    }
+}

@@ -1,0 +1,129 @@
+//! The messages that open a tunnel. The header is a PROXY protocol v2 header with custom TLVs.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+};
+
+use ppp::v2;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+// The PROXY protocol reserves the types 0xE0 to 0xEF for applications.
+const SERVICE_TLV: u8 = 0xE0;
+const PROTOCOL_TLV: u8 = 0xE1;
+const POD_UID_TLV: u8 = 0xE2;
+/// Length of the signature, command, address family and payload length.
+const FIXED_LEN: usize = 16;
+const MAX_PAYLOAD_LEN: usize = 1024;
+/// Maximum length of `NAMESPACE/NAME`, which is also enough for a UID.
+const MAX_NAME_LEN: usize = 127;
+
+/// Tells the server where to deliver a tunnel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TunnelHeader {
+    /// The application's port. A probe with port 0 only tests the tunnel itself.
+    pub port: u16,
+    pub protocol: TunnelProtocol,
+    /// The Service that the client called, as `NAMESPACE/NAME`. Used only for statistics.
+    pub service: String,
+    /// The UID of the pod that the client expects to reach.
+    pub pod_uid: Option<String>,
+}
+
+/// What follows the reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TunnelProtocol {
+    Opaque = 0,
+    /// HTTP/1.1, or HTTP/2 with prior knowledge.
+    Http = 1,
+    /// Nothing. The reply tells whether the port accepts connections.
+    Probe = 2,
+}
+
+/// The server's answer to a header. Unless it is `Accepted`, nothing has reached the application.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TunnelReply {
+    Accepted = 0,
+    Denied = 1,
+    ApplicationDown = 2,
+    /// The address now belongs to another pod.
+    WrongPod = 3,
+}
+
+impl TunnelHeader {
+    pub fn encode(&self) -> io::Result<Vec<u8>> {
+        // The server takes both IP addresses from the socket, where they cannot be forged.
+        let address = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        let command = v2::Version::Two | v2::Command::Proxy;
+        let builder =
+            v2::Builder::with_addresses(command, v2::Protocol::Stream, (address(0), address(self.port)))
+                .write_tlv(SERVICE_TLV, self.service.as_bytes())?
+                .write_tlv(PROTOCOL_TLV, &[self.protocol as u8])?;
+        match &self.pod_uid {
+            Some(uid) => builder.write_tlv(POD_UID_TLV, uid.as_bytes())?.build(),
+            None => builder.build(),
+        }
+    }
+
+    /// Reads exactly one header. The caller must apply a timeout.
+    pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
+        let mut bytes = vec![0; FIXED_LEN];
+        stream.read_exact(&mut bytes).await?;
+        if !bytes.starts_with(v2::PROTOCOL_PREFIX) {
+            return Err(malformed("it is not a PROXY protocol v2 header"));
+        }
+        let length = usize::from(u16::from_be_bytes([bytes[FIXED_LEN - 2], bytes[FIXED_LEN - 1]]));
+        if length > MAX_PAYLOAD_LEN {
+            return Err(malformed(format!("it has {length} bytes, and the limit is {MAX_PAYLOAD_LEN}")));
+        }
+        bytes.resize(FIXED_LEN + length, 0);
+        stream.read_exact(&mut bytes[FIXED_LEN..]).await?;
+        Self::parse(&bytes)
+    }
+
+    /// Parses a complete header. Unknown TLVs are ignored, so that later releases can add some.
+    fn parse(bytes: &[u8]) -> io::Result<Self> {
+        let header = v2::Header::try_from(bytes).map_err(malformed)?;
+        let port = match header.addresses {
+            v2::Addresses::IPv4(addresses) => addresses.destination_port,
+            v2::Addresses::IPv6(addresses) => addresses.destination_port,
+            v2::Addresses::Unspecified | v2::Addresses::Unix(_) => return Err(malformed("it has no port")),
+        };
+        let mut parsed =
+            Self { port, protocol: TunnelProtocol::Opaque, service: String::new(), pod_uid: None };
+        for tlv in header.tlvs() {
+            let tlv = tlv.map_err(malformed)?;
+            match (tlv.kind, &*tlv.value) {
+                (SERVICE_TLV, value) => parsed.service = parse_name(value)?,
+                (POD_UID_TLV, value) => parsed.pod_uid = Some(parse_name(value)?),
+                (PROTOCOL_TLV, [0]) => parsed.protocol = TunnelProtocol::Opaque,
+                (PROTOCOL_TLV, [1]) => parsed.protocol = TunnelProtocol::Http,
+                (PROTOCOL_TLV, [2]) => parsed.protocol = TunnelProtocol::Probe,
+                (PROTOCOL_TLV, _) => return Err(malformed("its protocol is unknown")),
+                _ => {}
+            }
+        }
+        Ok(parsed)
+    }
+}
+
+impl TunnelReply {
+    pub(super) fn from_byte(byte: u8) -> Option<Self> {
+        let replies = [Self::Accepted, Self::Denied, Self::ApplicationDown, Self::WrongPod];
+        replies.into_iter().find(|reply| *reply as u8 == byte)
+    }
+}
+
+/// Accepts only characters that are safe in logs and metric labels.
+fn parse_name(value: &[u8]) -> io::Result<String> {
+    let is_valid = value.len() <= MAX_NAME_LEN
+        && value.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-./_".contains(byte));
+    match is_valid {
+        true => Ok(String::from_utf8_lossy(value).into_owned()),
+        false => Err(malformed("it has an invalid Service name or pod UID")),
+    }
+}
+
+fn malformed(reason: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("malformed tunnel header: {reason}"))
+}

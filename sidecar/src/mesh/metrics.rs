@@ -1,0 +1,96 @@
+//! Exports the counters of the mesh's edges.
+
+use std::{fmt, sync::Arc};
+
+use crds::{
+    mesh::{EdgeKey, EdgeStats, LATENCY_BOUNDS_MICROS},
+    metrics::Metric,
+};
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, NoLabelSet},
+    registry::Registry,
+};
+use sidecar_core::telemetry::series::{Labels, MetricValue, encode_family};
+use sidecar_net::mesh::EdgeTable;
+
+const LABELS: &[&str] = &["direction", "peer", "service", "port", "protocol", "transport"];
+
+crds::metrics! {
+    /// The mesh's metrics.
+    pub(crate) const DESCRIPTORS;
+    REQUESTS: Counter = "sidecar_mesh_requests", LABELS,
+        "HTTP requests and TCP connections of the mesh, counted by both the caller and the callee",
+        "To find plaintext: any `transport` other than `Tls` and `NoBackend`";
+    FAILURES: Counter = "sidecar_mesh_failures", LABELS,
+        "Requests that ended with a server error or without a response, and connections that could not be opened",
+        "Always: divide by `sidecar_mesh_requests_total` for the error rate";
+    DENIED: Counter = "sidecar_mesh_denied", LABELS,
+        "Inbound calls that `mesh.allow` does not admit, including those that Permissive mode served",
+        "Before switching to Strict mode, which rejects these calls";
+    OPEN_CONNECTIONS: Gauge = "sidecar_mesh_open_connections", LABELS,
+        "Open tunnels and plaintext TCP connections",
+        "To find connections that do not pass through the sidecar: `transport` is `Bypassed`";
+    DURATION: Histogram = "sidecar_mesh_request_duration_seconds", LABELS,
+        "Time from a request's head to the end of its response",
+        "To find a slow Service";
+}
+
+type Counter = fn(&EdgeStats) -> u64;
+
+#[derive(Debug)]
+struct EdgeCollector(Arc<EdgeTable>);
+
+pub(super) fn register(registry: &mut Registry, edges: Arc<EdgeTable>) {
+    registry.register_collector(Box::new(EdgeCollector(edges)));
+}
+
+impl Collector for EdgeCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let edges = self.0.totals();
+        let values: Vec<_> = edges.iter().map(|(edge, _)| label_values(&edge.key)).collect();
+        let labels: Vec<Labels<'_>> = values
+            .iter()
+            .map(|values| LABELS.iter().copied().zip(values.iter().map(String::as_str)).collect())
+            .collect();
+        let counters: [(&Metric, Counter); 4] = [
+            (&REQUESTS, |stats| stats.requests),
+            (&FAILURES, |stats| stats.failures),
+            (&DENIED, |stats| stats.denied),
+            (&OPEN_CONNECTIONS, |stats| stats.open_connections),
+        ];
+        for (metric, count) in counters {
+            let counts = edges.iter().map(|(edge, _)| MetricValue::Count(count(&edge.stats)));
+            encode_family(&mut encoder, metric, labels.iter().zip(counts))?;
+        }
+        let mut family = DURATION.encode(&mut encoder)?;
+        for (labels, (edge, sum)) in labels.iter().zip(&edges) {
+            let count = edge.stats.latency.iter().sum();
+            if count > 0 {
+                let bounds =
+                    LATENCY_BOUNDS_MICROS.iter().map(|micros| *micros as f64 / 1e6).chain([f64::INFINITY]);
+                let buckets: Vec<_> = bounds.zip(edge.stats.latency.iter().copied()).collect();
+                family.encode_family(labels)?.encode_histogram::<NoLabelSet>(
+                    sum.as_secs_f64(),
+                    count,
+                    &buckets,
+                    None,
+                )?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the values of [`LABELS`].
+fn label_values(key: &EdgeKey) -> [String; 6] {
+    let EdgeKey { direction, peer, service, port, protocol, transport } = key;
+    [
+        format!("{direction:?}"),
+        peer.clone(),
+        service.clone(),
+        port.to_string(),
+        format!("{protocol:?}"),
+        format!("{transport:?}"),
+    ]
+}

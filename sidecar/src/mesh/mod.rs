@@ -1,0 +1,182 @@
+//! The mesh: balances and encrypts the calls to every Service in a directory, without a listener for each.
+//!
+//! [`outbound`] takes the application's connections and [`inbound`] takes the tunnels of other sidecars. Both
+//! relay a connection themselves or pass it to an ordinary listener, which [`listeners`] opens on first use.
+
+mod bypass;
+mod directory;
+mod handles;
+mod inbound;
+mod listeners;
+mod metrics;
+mod outbound;
+mod state;
+mod worker;
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use crds::{config, mesh::MeshCapture, names::MESH_REDIRECT_PORT};
+use futures::future::join_all;
+use prometheus_client::registry::Registry;
+use sidecar_core::discovery::Discovery;
+use sidecar_net::{
+    BindError, ConnectionFeeder, FeederSocket, ListenSocket, Workers, mesh::EdgeTable, tls::WorkloadIdentity,
+};
+use tokio::{
+    sync::{Mutex, mpsc},
+    time::{Instant, Interval, MissedTickBehavior, interval_at},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+pub use self::state::{MeshOptions, MeshState};
+use self::{directory::Directory, handles::ListenerRequest, listeners::OnDemandListeners};
+pub(crate) use self::{listeners::ListenerDeps, metrics::DESCRIPTORS, state::WrittenListener};
+
+/// How often open tunnels are checked against the trusted CAs.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The control loop's handle to the mesh. Dropping it closes all of the mesh's connections.
+pub(crate) struct Mesh {
+    state: Arc<MeshState>,
+    tunnel_socket: ListenSocket,
+    outbound_queue: ListenSocket,
+    redirect_sockets: Vec<FeederSocket>,
+    listeners: OnDemandListeners,
+    /// In a lock only so that the control loop can wait for events while it borrows its other state.
+    events: Mutex<(mpsc::Receiver<ListenerRequest>, Interval)>,
+    _monitor: AbortOnDropHandle<()>,
+}
+
+/// Work for [`Mesh::handle_event`].
+pub(crate) struct MeshEvent(Option<ListenerRequest>);
+
+impl Mesh {
+    /// Binds the mesh's ports. Their connections wait until [`Self::apply`] has provided the access rules.
+    pub(crate) fn start(
+        options: MeshOptions,
+        identity: &WorkloadIdentity,
+        deps: ListenerDeps,
+        workers: &Workers,
+        registry: &mut Registry,
+    ) -> Result<Self, BindError> {
+        let (state, requests) = MeshState::new(options, identity);
+        metrics::register(registry, Arc::clone(&state.edges));
+        let (tunnel_socket, queues) =
+            ListenSocket::open("mesh", &state.options.tunnel_address.into(), workers)?;
+        worker::spawn_all(workers, queues, &state, inbound::serve);
+        let (outbound_queue, queues) = ListenSocket::open_unbound("mesh:outbound", workers);
+        worker::spawn_all(workers, queues, &state, outbound::serve);
+        let redirect_sockets = match state.options.capture.redirects() {
+            true => open_redirect_sockets(workers, &outbound_queue.feeder())?,
+            false => Vec::new(),
+        };
+        Ok(Self {
+            tunnel_socket,
+            outbound_queue,
+            redirect_sockets,
+            listeners: OnDemandListeners::new(deps, Arc::clone(&state)),
+            events: Mutex::new((requests, ticker(listeners::IDLE_TIMEOUT))),
+            _monitor: AbortOnDropHandle::new(tokio::spawn(monitor(Arc::clone(&state)))),
+            state,
+        })
+    }
+
+    pub(crate) fn state(&self) -> &Arc<MeshState> {
+        &self.state
+    }
+
+    /// Returns the queue for connections to the captured ports of the mesh's Services.
+    pub(crate) fn outbound_feeder(&self) -> ConnectionFeeder {
+        self.outbound_queue.feeder()
+    }
+
+    /// Applies a new directory and new access rules. Without `config`, the pod's traffic is passed through
+    /// and its tunnel stays open, because other sidecars never downgrade a pod.
+    pub(crate) fn apply(&mut self, config: Option<&Arc<config::Mesh>>, discovery: &mut Discovery) {
+        // The operator keeps the mesh while such a pod exists, so this configuration is out of date.
+        if config.is_none() && self.state.options.capture == MeshCapture::Filtered {
+            return;
+        }
+        let config = config.cloned().unwrap_or_default();
+        let previous = self.state.directory();
+        let directory = Arc::new(Directory::new(config, self.state.options.capture, discovery, &previous));
+        self.listeners.apply(&directory, discovery);
+        self.state.set_directory(directory);
+    }
+
+    /// Waits until a connection needs a listener, or until unused ones are due to close.
+    pub(crate) async fn next_event(&self) -> MeshEvent {
+        let (requests, idle_check) = &mut *self.events.lock().await;
+        tokio::select! {
+            Some(request) = requests.recv() => MeshEvent(Some(request)),
+            _ = idle_check.tick() => MeshEvent(None),
+        }
+    }
+
+    pub(crate) fn handle_event(&mut self, event: MeshEvent, discovery: &mut Discovery, workers: &Workers) {
+        match event.0 {
+            Some(ListenerRequest { key, reply }) => {
+                // The connection may have closed in the meantime.
+                let _ = reply.send(self.listeners.get_or_open(key, discovery, workers));
+            }
+            None => self.listeners.close_unused(),
+        }
+    }
+
+    /// Closes inbound HTTP connections after their current requests. A client of a headless Service moves to
+    /// another pod only when its own connection ends.
+    pub(crate) fn ask_clients_to_disconnect(&mut self) {
+        self.listeners.ask_clients_to_disconnect();
+    }
+
+    /// Stops accepting and lets open connections finish for at most `timeout`.
+    pub(crate) async fn drain(self, timeout: Duration) {
+        drop(self.events);
+        let connections = || self.state.connection_count();
+        tokio::join!(
+            join_all(self.redirect_sockets.into_iter().map(FeederSocket::close)),
+            self.tunnel_socket.drain(timeout, connections),
+            self.outbound_queue.drain(timeout, connections),
+            self.listeners.drain(timeout),
+        );
+    }
+}
+
+fn open_redirect_sockets(
+    workers: &Workers,
+    feeder: &ConnectionFeeder,
+) -> Result<Vec<FeederSocket>, BindError> {
+    let open = |ip: IpAddr| {
+        FeederSocket::open("mesh", &SocketAddr::new(ip, MESH_REDIRECT_PORT).into(), workers, feeder)
+    };
+    let ipv4 = open(Ipv4Addr::LOCALHOST.into())?;
+    match open(Ipv6Addr::LOCALHOST.into()) {
+        Ok(ipv6) => Ok(vec![ipv4, ipv6]),
+        Err(error) if error.source.kind() == io::ErrorKind::AddrInUse => Err(error),
+        // The pod has no IPv6.
+        Err(_) => Ok(vec![ipv4]),
+    }
+}
+
+/// Verifies the open tunnels and takes the snapshots for the traffic report, until it is dropped.
+async fn monitor(state: Arc<MeshState>) {
+    let mut verify = ticker(VERIFY_INTERVAL);
+    let mut snapshot = ticker(EdgeTable::SNAPSHOT_INTERVAL);
+    loop {
+        tokio::select! {
+            _ = verify.tick() => state.server.verify_open_tunnels(),
+            _ = snapshot.tick() => state.edges.take_snapshot(bypass::sample(&state).await),
+        }
+    }
+}
+
+fn ticker(period: Duration) -> Interval {
+    let mut ticker = interval_at(Instant::now() + period, period);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticker
+}

@@ -1,0 +1,151 @@
+//! The part of the mesh that the control loop shares with the worker threads.
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use crds::{
+    mesh::{MeshCapture, MeshReport, ServedPort},
+    names::{ADMIN_PORT, MESH_REDIRECT_PORT},
+    settings::MeshMode,
+};
+use parking_lot::RwLock;
+use sidecar_net::{
+    ConnectionFeeder, ListenerEndpoint,
+    limits::LogThrottle,
+    mesh::{EdgeTable, TunnelClient, TunnelServer},
+    tls::WorkloadIdentity,
+};
+use tokio::sync::{mpsc, watch};
+
+use super::{
+    directory::Directory,
+    handles::{ListenerHandles, ListenerRequest},
+};
+
+/// The mesh settings that are fixed for the life of the pod.
+#[derive(Debug, Clone)]
+pub struct MeshOptions {
+    pub capture: MeshCapture,
+    /// The address that accepts tunnels. Other sidecars are expected on the same port.
+    pub tunnel_address: SocketAddr,
+    pub admin_port: u16,
+    pub pod_uid: Option<String>,
+    pub served_ports: Vec<ServedPort>,
+}
+
+/// The current directory, the tunnels and the traffic counters.
+pub struct MeshState {
+    pub(super) options: MeshOptions,
+    pub(super) client: Arc<TunnelClient>,
+    pub(super) server: TunnelServer,
+    pub(super) edges: Arc<EdgeTable>,
+    pub(super) handles: ListenerHandles,
+    pub(super) written_listeners: RwLock<Vec<WrittenListener>>,
+    /// Connections that are being set up or relayed. Those passed to a listener are not included.
+    pub(super) connections: AtomicUsize,
+    pub(super) log_throttle: LogThrottle,
+    /// `None` until the first configuration has been applied.
+    directory: watch::Sender<Option<Arc<Directory>>>,
+}
+
+/// An HTTP or TCP listener of the configuration. It serves the tunnels to its port.
+#[derive(Clone)]
+pub(crate) struct WrittenListener {
+    pub(crate) endpoint: ListenerEndpoint,
+    pub(crate) feeder: ConnectionFeeder,
+    pub(crate) is_http: bool,
+    pub(crate) has_tls: bool,
+}
+
+impl MeshOptions {
+    /// Returns `true` for the sidecar's own ports, to which no tunnel leads.
+    pub(super) fn is_sidecar_port(&self, port: u16) -> bool {
+        (ADMIN_PORT..=MESH_REDIRECT_PORT).contains(&port)
+            || port == self.admin_port
+            || port == self.tunnel_address.port()
+    }
+}
+
+impl MeshState {
+    pub(super) fn new(
+        options: MeshOptions,
+        identity: &WorkloadIdentity,
+    ) -> (Arc<Self>, mpsc::Receiver<ListenerRequest>) {
+        let edges = Arc::<EdgeTable>::default();
+        let client = TunnelClient::new(identity.clone(), options.tunnel_address.port(), Arc::clone(&edges));
+        let (handles, requests) = ListenerHandles::new();
+        let state = Self {
+            options,
+            client: Arc::new(client),
+            server: TunnelServer::new(identity.clone(), Arc::clone(&edges)),
+            edges,
+            handles,
+            written_listeners: RwLock::default(),
+            connections: AtomicUsize::new(0),
+            log_throttle: LogThrottle::default(),
+            directory: watch::Sender::new(None),
+        };
+        (Arc::new(state), requests)
+    }
+
+    pub(crate) fn tunnel_client(&self) -> &Arc<TunnelClient> {
+        &self.client
+    }
+
+    pub(crate) fn set_written_listeners(&self, listeners: Vec<WrittenListener>) {
+        *self.written_listeners.write() = listeners;
+    }
+
+    /// Returns the recent traffic, for the admin server.
+    pub(crate) fn report(&self) -> MeshReport {
+        let (period, edges) = self.edges.recent();
+        MeshReport {
+            mode: self.directory().config.access.mode,
+            capture: self.options.capture,
+            account: self.server.account().map(|account| account.to_string()),
+            seconds: period.as_secs_f64(),
+            edges,
+        }
+    }
+
+    /// Returns a message for each part of the mesh that is degraded.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        match &*self.directory.borrow() {
+            Some(directory) => directory.problems(),
+            None => {
+                vec!["waiting for a configuration that has the mesh; check the policy's status".to_owned()]
+            }
+        }
+    }
+
+    /// Returns `true` if the pod rejects plaintext calls or sends none.
+    pub(crate) fn is_strict(&self) -> bool {
+        self.options.capture == MeshCapture::Filtered
+            || self.directory().config.access.mode == MeshMode::Strict
+    }
+
+    pub(super) fn directory(&self) -> Arc<Directory> {
+        self.directory.borrow().clone().unwrap_or_default()
+    }
+
+    pub(super) fn set_directory(&self, directory: Arc<Directory>) {
+        let access = &directory.config.access;
+        self.server.set_rules(access);
+        self.client.configure(access.mode, directory.service_names());
+        self.directory.send_replace(Some(directory));
+    }
+
+    pub(crate) async fn wait_until_configured(&self) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.directory.subscribe().wait_for(Option::is_some).await;
+    }
+
+    pub(super) fn connection_count(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,80 @@
+//! How a meshed pod starts and ends.
+
+use std::{io::ErrorKind, process::Command, time::Duration};
+
+use crds::mesh::MeshCapture;
+use testkit::{
+    get,
+    mesh::{TestMesh, TestService, mesh_config},
+};
+
+use super::*;
+
+fn wait_for_startup_reason(sidecar: &Sidecar, reason: &str) {
+    retry(reason, || {
+        get(sidecar.admin_address, "/ready").filter(|(status, body)| *status == 503 && body.contains(reason))
+    });
+}
+
+#[test]
+fn only_strict_pod_keeps_waiting_for_identity() {
+    let mesh = TestMesh::new();
+    let [strict, permissive] = [(strict(), 1), (permissive(), 2)].map(|(access, pod)| {
+        let sidecar =
+            mesh.spawn_pod(None, MeshCapture::HostsFile, pod_ip(pod), &mesh_config(&access, &[]), &[]);
+        wait_for_startup_reason(&sidecar, "identity");
+        sidecar
+    });
+    thread::sleep(Duration::from_secs(30));
+    permissive.wait_ready();
+    wait_for_startup_reason(&strict, "identity");
+    mesh.write_identity(&strict.config_path().with_file_name("identity"), "shop/cart");
+    strict.wait_ready();
+}
+
+#[test]
+fn filtered_pod_waits_for_access_rules() {
+    let mesh = TestMesh::new();
+    let stale = json!({"drainTimeout": "1s"});
+    let sidecar = mesh.spawn_pod(Some("shop/cart"), MeshCapture::Filtered, pod_ip(1), &stale, &[]);
+    wait_for_startup_reason(&sidecar, "a configuration that has the mesh");
+    sidecar.write_config(&mesh_config(&strict(), &[]).to_string());
+    sidecar.wait_ready();
+}
+
+#[test]
+fn terminating_pod_asks_clients_to_disconnect() {
+    let mesh = TestMesh::new();
+    let mut service = TestService::new("cart", &[start_server(pod_ip(1), serve_client_id)]);
+    // As with a headless Service, the client's sidecar only relays bytes.
+    service.entry["ports"][0]["protocol"] = json!("Opaque");
+    let mut declared = TestService::new("cart", &[]);
+    declared.entry["ports"][0] = json!({"port": 80, "protocol": "Http"});
+    let application: SocketAddr =
+        serde_json::from_value(service.entry["ports"][0]["backends"][0]["addresses"][0].clone()).unwrap();
+    let served = format!("{}=cart:80", application.port());
+    let env_vars = [(crds::mesh::SERVED_PORTS_ENV_VAR, &*served)];
+    let server = mesh.start_pod("shop/cart", pod_ip(1), &mesh_config(&strict(), &[&declared]), &env_vars);
+    let _client = mesh.start_client(&strict(), &[&service]);
+    let mut stream = connect(service.address);
+    assert_eq!(post(&mut stream), (200, WEB_ID.to_owned()));
+
+    let state = server.config_path().with_file_name("");
+    let mut leave = Command::new(env!("CARGO_BIN_EXE_sidecar"));
+    assert!(leave.args(["leave", "--state-dir"]).arg(state).status().unwrap().success());
+    retry("the response closes the connection", || {
+        stream.get_mut().write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        let head = read_head(&mut stream).unwrap().to_ascii_lowercase();
+        stream.read_exact(&mut [0; WEB_ID.len()]).unwrap();
+        head.contains("connection: close").then_some(())
+    });
+}
+
+#[test]
+fn killed_sidecar_resets_stream() {
+    let (address, [_client, server]) = TestMesh::start_pair(start_server(pod_ip(1), serve_greeting));
+    let mut stream = connect(address);
+    assert_eq!(read_line(&mut stream).unwrap(), "hello\n");
+    server.signal("KILL");
+    assert_eq!(read_line(&mut stream).unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
