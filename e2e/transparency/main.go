@@ -21,6 +21,7 @@ type options struct {
 	programs    testbed.Programs
 	sidecar     string
 	direct      bool
+	mesh        bool
 	seed        uint64
 	scenarios   int
 	duration    time.Duration
@@ -56,6 +57,7 @@ func dispatch(arguments []string) error {
 func parseOptions() (o options, err error) {
 	flag.StringVar(&o.sidecar, "sidecar", "", "path of the sidecar to test")
 	flag.BoolVar(&o.direct, "direct", false, "run every scenario twice without a sidecar, to check the suite itself")
+	flag.BoolVar(&o.mesh, "mesh", false, "pass every scenario through a Strict mesh instead of through listeners")
 	flag.Uint64Var(&o.seed, "seed", 0, "seed of the random scenarios (default: a random one)")
 	flag.IntVar(&o.scenarios, "scenarios", 40, "number of random scenarios")
 	flag.DurationVar(&o.duration, "duration", 0, "run random scenarios for this long instead of counting them")

@@ -83,6 +83,9 @@ func (r *report) failures() int {
 
 func (r *report) replayCommand(name string) string {
 	target := "--sidecar " + r.sidecar
+	if r.mesh {
+		target += " --mesh"
+	}
 	if r.direct {
 		target = "--direct"
 	}

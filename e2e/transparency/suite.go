@@ -93,7 +93,11 @@ func (s *suite) withChain(ctx context.Context, name string, action func(context.
 		action(ctx, nil)
 		return
 	}
-	chain, err := s.bed.StartChain(ctx, name, s.sidecar)
+	start := s.bed.StartChain
+	if s.mesh {
+		start = s.bed.StartMesh
+	}
+	chain, err := start(ctx, name, s.sidecar)
 	if err != nil {
 		s.stop(err)
 		return

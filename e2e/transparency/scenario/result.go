@@ -20,9 +20,10 @@ type Result struct {
 	Observations map[string]control.Reply
 }
 
-// ignoredFields are hop-by-hop, or differ between any two runs.
+// ignoredFields are hop-by-hop, differ between any two runs, or name the caller in a mesh.
 var ignoredFields = []string{
 	"connection", "keep-alive", "te", "trailer", "transfer-encoding", "date", control.CallHeader,
+	"sidecar-client-id",
 }
 
 func normalize(reply control.Reply) control.Reply {

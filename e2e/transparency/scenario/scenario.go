@@ -111,8 +111,13 @@ func (s Scenario) Direct(bed *testbed.Testbed) Target {
 
 // Proxied returns the target through the chain's sidecars.
 func (s Scenario) Proxied(chain *testbed.Chain) Target {
-	route := testbed.Route{Endpoint: testbed.Endpoint{Server: s.Server, TLS: s.TLS}, Protocol: s.Protocol}
-	return Target{s.Server, chain.Address(route, s.Sidecars)}
+	server := s.Server
+	// The mesh keeps the client's HTTP version.
+	if chain.IsMesh && server.IsHTTP1() != s.Client.IsHTTP1() {
+		server = server.OtherVersion()
+	}
+	route := testbed.Route{Endpoint: testbed.Endpoint{Server: server, TLS: s.TLS}, Protocol: s.Protocol}
+	return Target{server, chain.Address(route, s.Sidecars)}
 }
 
 // expand fills in defaults and sets Protocol. A scenario with a gRPC client becomes two: one without the

@@ -24,6 +24,8 @@ type Route struct {
 // Chain is two sidecars in a row, each with a listener for every route. The first forwards to the servers,
 // and the second to the first.
 type Chain struct {
+	// IsMesh is true if the sidecars form a mesh instead, so that every route passes through both.
+	IsMesh    bool
 	sidecars  []*sidecar
 	listeners []map[Route]string
 	// inspecting serializes Inspect for scenarios that run concurrently.
@@ -48,7 +50,7 @@ func (t *Testbed) StartChain(ctx context.Context, name, binary string) (*Chain, 
 			addresses[route] = address.String()
 			listeners = append(listeners, t.listenerConfig(route, address, backend))
 		}
-		s, err := startSidecar(ctx, side+" "+name, binary, t.Directory, object{"http": listeners})
+		s, err := startSidecar(ctx, side+" "+name, binary, t.Directory, object{"http": listeners}, nil)
 		if err != nil {
 			chain.Stop()
 			return nil, err

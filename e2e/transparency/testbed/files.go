@@ -42,14 +42,7 @@ func writeCertificates(directory string) error {
 	if err := errors.Join(caErr, keyErr); err != nil {
 		return err
 	}
-	ca := &x509.Certificate{
-		Subject:               pkix.Name{CommonName: "transparency suite"},
-		NotBefore:             time.Now().Add(-time.Hour),
-		NotAfter:              time.Now().AddDate(1, 0, 0),
-		IsCA:                  true,
-		BasicConstraintsValid: true,
-		KeyUsage:              x509.KeyUsageCertSign,
-	}
+	ca := newCA()
 	leaf := &x509.Certificate{
 		Subject:     pkix.Name{CommonName: control.Authority},
 		DNSNames:    []string{control.Authority},
@@ -71,4 +64,15 @@ func writeCertificates(directory string) error {
 		write(control.CAFile, "CERTIFICATE", caDER),
 		write(control.CertificateFile, "CERTIFICATE", leafDER),
 		write(control.KeyFile, "PRIVATE KEY", keyDER))
+}
+
+func newCA() *x509.Certificate {
+	return &x509.Certificate{
+		Subject:               pkix.Name{CommonName: "transparency suite"},
+		NotBefore:             time.Now().Add(-time.Hour),
+		NotAfter:              time.Now().AddDate(1, 0, 0),
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageCertSign,
+	}
 }

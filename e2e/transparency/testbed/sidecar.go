@@ -30,7 +30,7 @@ type sidecar struct {
 	guards map[string]float64
 }
 
-func startSidecar(ctx context.Context, name, binary, directory string, config object) (*sidecar, error) {
+func startSidecar(ctx context.Context, name, binary, directory string, config object, env []string, flags ...string) (*sidecar, error) {
 	// JSON is valid YAML.
 	text, err := json.MarshalIndent(config, "", " ")
 	if err != nil {
@@ -41,8 +41,11 @@ func startSidecar(ctx context.Context, name, binary, directory string, config ob
 		return nil, err
 	}
 	admin := freeAddress().String()
-	process, err := startProcess(name, exec.Command(binary, "run", "--config", file, "--require-config",
-		"--admin-address", admin, "--log-format", "text", "--log-level", "warn"))
+	command := exec.Command(binary, "run", "--config", file, "--require-config",
+		"--admin-address", admin, "--log-format", "text", "--log-level", "warn")
+	command.Args = append(command.Args, flags...)
+	command.Env = append(os.Environ(), env...)
+	process, err := startProcess(name, command)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,96 @@
+package testbed
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// StartMesh starts the sidecars of a client pod and a server pod in Strict mode, with a Service for each
+// server. Routes without a protocol leave it to detection.
+func (t *Testbed) StartMesh(ctx context.Context, name, binary string) (*Chain, error) {
+	addresses := map[Route]string{}
+	var services []object
+	var captured []string
+	var serverIP netip.Addr
+	for endpoint, backend := range t.Addresses {
+		serverIP = netip.MustParseAddrPort(backend).Addr()
+		for _, route := range []Route{{endpoint, ""}, {endpoint, "Http2"}} {
+			address := freeAddress()
+			service := fmt.Sprint("s", len(services))
+			port := object{"port": address.Port(), "backends": []object{{"addresses": []string{backend}}}}
+			if route.Protocol != "" {
+				port["protocol"] = map[bool]string{false: "Http", true: "Opaque"}[route.TLS]
+			}
+			addresses[route] = address.String()
+			services = append(services, object{"namespace": "shop", "name": service, "ports": []object{port}})
+			captured = append(captured, fmt.Sprintf("%s=%s.shop.svc.cluster.local", address, service))
+		}
+	}
+	state := filepath.Join(t.Directory, "mesh "+name)
+	if err := writeIdentity(filepath.Join(state, "identity")); err != nil {
+		return nil, err
+	}
+	chain := &Chain{IsMesh: true, listeners: []map[Route]string{addresses, addresses}}
+	config := object{"mesh": object{"mode": "Strict", "services": services}}
+	clientTunnel := freeAddress()
+	pods := []struct {
+		side   string
+		tunnel netip.AddrPort
+		env    []string
+	}{
+		{"server-side", netip.AddrPortFrom(serverIP, clientTunnel.Port()), nil},
+		{"client-side", clientTunnel, []string{"SIDECAR_CAPTURED=" + strings.Join(captured, ",")}},
+	}
+	for _, pod := range pods {
+		podState := state + " " + pod.side
+		if err := os.CopyFS(podState, os.DirFS(state)); err != nil {
+			chain.Stop()
+			return nil, err
+		}
+		s, err := startSidecar(ctx, pod.side+" "+name, binary, t.Directory, config, pod.env,
+			"--mesh", "HostsFile", "--mesh-address", pod.tunnel.String(), "--state-dir", podState)
+		if err != nil {
+			chain.Stop()
+			return nil, err
+		}
+		chain.sidecars = append(chain.sidecars, s)
+	}
+	return chain, nil
+}
+
+// writeIdentity writes a workload identity and its CA, under the names that a sidecar reads.
+func writeIdentity(directory string) error {
+	caKey, caErr := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	key, keyErr := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err := errors.Join(caErr, keyErr, os.MkdirAll(directory, 0o700)); err != nil {
+		return err
+	}
+	ca := newCA()
+	leaf := &x509.Certificate{
+		URIs:      []*url.URL{{Scheme: "spiffe", Host: "cluster.local", Path: "/ns/shop/sa/default"}},
+		NotBefore: ca.NotBefore,
+		NotAfter:  time.Now().AddDate(0, 1, 0),
+	}
+	caDER, caErr := x509.CreateCertificate(rand.Reader, ca, ca, caKey.Public(), caKey)
+	leafDER, leafErr := x509.CreateCertificate(rand.Reader, leaf, ca, key.Public(), caKey)
+	keyDER, keyErr := x509.MarshalPKCS8PrivateKey(key)
+	write := func(name, kind string, der []byte) error {
+		return os.WriteFile(filepath.Join(directory, name), pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600)
+	}
+	return errors.Join(caErr, leafErr, keyErr,
+		write("identity-ca.pem", "CERTIFICATE", caDER),
+		write("tls.crt", "CERTIFICATE", leafDER),
+		write("tls.key", "PRIVATE KEY", keyDER))
+}
