@@ -10,6 +10,7 @@ mod cancelling;
 mod captured;
 mod dns;
 mod doc_examples;
+mod mesh;
 mod nats;
 mod postgres;
 mod redis;

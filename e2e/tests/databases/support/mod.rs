@@ -2,6 +2,7 @@
 
 mod account;
 mod dns;
+mod mysql;
 mod postgres;
 mod redis;
 mod tls;
@@ -10,6 +11,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use anyhow::Result;
 pub(crate) use dns::{HyperResolver, add_loopback_addresses, dig, reexec_in_netns};
+pub(crate) use mysql::{Mysql, mysql};
 pub(crate) use postgres::{Postgres, psql, psql_with};
 pub(crate) use redis::{Redis, redis_cli};
 pub(crate) use testkit::run;
