@@ -102,19 +102,21 @@ test-s3: build ## Run S3 clients through the sidecar against MinIO
 
 .PHONY: test-protocols
 test-protocols: build ## Test WebSocket, gRPC and ACME clients and a browser with the sidecar, and check instructions per request
-	hack/install-packages chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
+	hack/install-packages openssl chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
 	e2e/bench/instructions --limits $(DEBUG)/sidecar
+	e2e/bench/mesh-instructions $(DEBUG)/sidecar
 	$(CARGO) test --workspace --test protocols
 	$(CARGO) test --workspace --lib in_browser::
 
 .PHONY: test-databases
-test-databases: build ## Run PostgreSQL, Redis and DNS clients through the sidecar against real servers
-	hack/install-packages postgresql-15:/usr/lib/postgresql/15/bin/initdb redis-server nats-server bind9-dnsutils:dig nftables:nft iproute2:ip util-linux:unshare
+test-databases: build ## Run PostgreSQL, MySQL, Redis and DNS clients through the sidecar against real servers
+	hack/install-packages postgresql-15:/usr/lib/postgresql/15/bin/initdb mariadb-server-core:/usr/sbin/mariadbd mariadb-client-core:mariadb redis-server nats-server bind9-dnsutils:dig nftables:nft iproute2:ip util-linux:unshare
 	$(CARGO) test --workspace --test databases
 
 .PHONY: test-transparency
 test-transparency: build ## Run gRPC and HTTP clients and servers directly and through the sidecar, and compare what they observe
 	e2e/transparency/run --seed 1 --scenarios 20 --max-failures 5 --sidecar $(DEBUG)/sidecar
+	e2e/transparency/run --seed 2 --scenarios 10 --max-failures 5 --sidecar $(DEBUG)/sidecar --mesh
 
 .PHONY: test-brokers
 test-brokers: build ## Run Kafka, MongoDB and RabbitMQ clients through the sidecar against real servers (not in `test-all`; downloads 700 MB once)
