@@ -58,6 +58,15 @@ fn run_plugin(PluginCli { command, connection }: PluginCli) -> anyhow::Result<Ex
         }
         PluginCommand::Status(args) => build_runtime()?.block_on(command::status(&args, &connection, out))?,
         PluginCommand::Top(args) => build_runtime()?.block_on(command::top(&args, &connection, notes))?,
+        PluginCommand::Stat(args) => {
+            build_runtime()?.block_on(command::stat(&args, &connection, out, notes))?
+        }
+        PluginCommand::Edges(args) => {
+            build_runtime()?.block_on(command::edges(&args, &connection, out, notes))?
+        }
+        PluginCommand::Tap(args) => {
+            build_runtime()?.block_on(command::tap(&args, &connection, out, notes))?
+        }
         PluginCommand::Log(args) => {
             build_runtime()?.block_on(command::set_log_level(&args, &connection, out, notes))?
         }
