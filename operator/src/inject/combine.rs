@@ -48,13 +48,14 @@ pub fn combine(main: &SidecarPolicy, additions: &[Arc<SidecarPolicy>]) -> Combin
 /// would lose its inbound filter.
 fn merge_mesh(spec: &mut SidecarPolicySpec, addition: &SidecarPolicy) -> Option<ListenerConflict> {
     let mesh = addition.spec.mesh.as_ref()?;
-    if spec.mesh.get_or_insert_with(|| mesh.clone()) != mesh {
-        return Some(ListenerConflict {
+    if let Some(existing) = &spec.mesh {
+        return (existing != mesh).then(|| ListenerConflict {
             added_policy: addition.name_any(),
             listener: "mesh".to_owned(),
             reason: "a policy with higher precedence sets mesh too".to_owned(),
         });
     }
+    spec.mesh = Some(mesh.clone());
     if addition.spec.capture == CaptureMode::Redirect {
         spec.capture = CaptureMode::Redirect;
     }

@@ -15,7 +15,7 @@ use super::{
     mesh::{PodMesh, desired_capture, members, probes::ProbeRewrite},
     patch::{self, PatchOperation, field_ref_env},
     placement::SidecarPlacement,
-    pod::{PodView, name},
+    pod::{PodView, is_redirect_container, name},
 };
 
 /// Names of the proxy containers that other meshes inject.
@@ -121,6 +121,15 @@ impl MeshPlan {
 /// Returns `true` if a meshed pod has since received a container that rules out the mesh.
 pub(super) fn has_new_obstacle(pod: &PodView<'_>) -> bool {
     pod.sidecar_env(MESH_ENV_VAR).is_some() && find_obstacle(pod, SidecarPlacement::Native).is_some()
+}
+
+/// Returns `true` if an injected pod has no inbound filter although its policy requires one, for example
+/// because its manifest is older than Strict mode.
+pub(super) fn lacks_required_filter(pod: &PodView<'_>, spec: &SidecarPolicySpec) -> bool {
+    let has_filter =
+        pod.sidecar_env(MESH_ENV_VAR).is_some_and(|(_, value)| value == MeshCapture::Filtered.as_str())
+            && pod.init_containers().iter().any(is_redirect_container);
+    desired_capture(spec) == Some(MeshCapture::Filtered) && !has_filter
 }
 
 /// Returns the reason, if any, why the pod cannot be meshed, with the remedy.

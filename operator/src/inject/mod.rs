@@ -310,8 +310,8 @@ fn inject_opted_in_pod(
             return Err(InjectError::IncompleteInjection);
         }
         let policy = find_recorded_policy(policies, namespace, recorded)?;
-        if mesh_plan::has_new_obstacle(pod) {
-            // Start again, because a patch cannot remove the mesh's rules and variables.
+        if mesh_plan::has_new_obstacle(pod) || mesh_plan::lacks_required_filter(pod, &policy.spec) {
+            // Start again, because a patch cannot change how the pod is meshed.
             let stripped = uninject::without_sidecar(request.pod);
             let again = InjectRequest { pod: &stripped, ..*request };
             let decision = inject_at_stage(&again, policies, platform, settings, stage);

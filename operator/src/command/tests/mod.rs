@@ -119,7 +119,10 @@ spec:
         fixture.inject().unwrap().0
     };
     let injected = inject(manifest);
-    assert!(injected.contains("path: /probe/app/readinessProbe") && injected.contains("--wait"), "{injected}");
+    assert!(
+        injected.contains("path: /probe/app/readinessProbe") && injected.contains("--wait"),
+        "{injected}"
+    );
     assert_eq!(inject(&injected), injected);
     assert_eq!(uninject_text(&injected), manifest);
 }

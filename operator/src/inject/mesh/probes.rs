@@ -30,7 +30,7 @@ pub(in crate::inject) struct ProbeRewrite {
 
 impl ProbeRewrite {
     /// Rewrites the handlers that connect to a port other than `open_ports`. `admission_uid` makes the paths
-    /// of hooks unpredictable.
+    /// unpredictable.
     pub(in crate::inject) fn new(pod: &PodView<'_>, open_ports: &[u16], admission_uid: &str) -> Self {
         let previous = declared_probes(pod);
         let mut rewrite = Self::default();
@@ -137,13 +137,10 @@ impl<'a> HandlerSlot<'a> {
             && earlier.any(|other| name(other) == name(self.container))
     }
 
-    /// Returns the path on the admin port. Anyone can reach that port, and a hook may stop the application, so
-    /// a hook's path ends in a token that only readers of the pod know.
+    /// Returns the path on the admin port. Anyone can reach that port, and could otherwise run a hook or crowd
+    /// out the kubelet's probes, so the path ends in a token that only readers of the pod know.
     fn admin_path(&self, admission_uid: &str) -> String {
         let path = format!("/probe/{}{}", name(self.container), self.pointer);
-        if !self.is_hook() {
-            return path;
-        }
         let token = Sha256::digest(format!("{admission_uid} {path} {}", self.container));
         format!("{path}/{}", hex::encode(&token[..16]))
     }

@@ -315,6 +315,19 @@ fn webhook_completes_offline_injection() {
 }
 
 #[test]
+fn injected_manifest_cannot_skip_filter() {
+    let cluster = Cluster::new(strict());
+    let older = Cluster::new(json!({"mesh": {}})).admit(&web_pod()).0;
+    let mut edited = cluster.admit(&web_pod()).0;
+    edited["spec"]["initContainers"].as_array_mut().unwrap().remove(0);
+    for manifest in [older, edited] {
+        let (pod, _) = cluster.admit(&manifest);
+        assert_eq!(env(&pod, "SIDECAR_MESH"), Some("Filtered"));
+        assert!(redirect_args(&pod).contains("--filter"));
+    }
+}
+
+#[test]
 fn copied_annotation_is_cleared() {
     let mut pod = web_pod();
     pod["metadata"]["annotations"][annotations::MESH] = r#"{"capture":"Filtered"}"#.into();
@@ -396,7 +409,9 @@ fn rewrites_probes_of_closed_ports() {
     let declared: Vec<_> =
         declared_probes(&pod).iter().map(|probe| (probe.port, probe.timeout_seconds)).collect();
     assert_eq!(declared, [(5432, Some(1)), (8080, Some(9)), (50051, Some(1)), (8080, None)]);
-    let handler = json!({"path": "/probe/app/readinessProbe", "port": 15470, "scheme": "HTTP"});
+    let path = declared_probes(&pod).remove(1).path;
+    assert_eq!(path.strip_prefix("/probe/app/readinessProbe/").map(str::len), Some(32), "{path}");
+    let handler = json!({"path": path, "port": 15470, "scheme": "HTTP"});
     assert_eq!(
         pod["spec"]["containers"][0]["readinessProbe"],
         json!({"httpGet": handler, "timeoutSeconds": 9})
@@ -430,6 +445,7 @@ fn reinvocation_rewrites_new_probes() {
     pod["spec"]["initContainers"].as_array_mut().unwrap().insert(0, early);
     let paths: Vec<String> =
         declared_probes(&cluster.admit(&pod).0).into_iter().map(|probe| probe.path).collect();
+    let paths: Vec<&str> = paths.iter().map(|path| path.rsplit_once('/').unwrap().0).collect();
     assert_eq!(paths, ["/probe/early/readinessProbe", "/probe/late/livenessProbe"]);
 }
 
