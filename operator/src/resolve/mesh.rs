@@ -42,11 +42,20 @@ impl PolicyResolver<'_> {
         }
         self.check_excluded_services(mesh);
         let members = select_services(&mesh.spec, self.namespace, self.index);
+        // A listener reports the status of its Service's routes. The directory still needs those routes, for
+        // the pods that are older than the listener.
+        let mut unreported_routes = RouteResolutionState::new();
         let to_entry = |MeshMember { namespace, name, service }| {
             let key = ObjectKey::new(namespace, name);
             let tcp_ports = service.ports.iter().filter(|port| port.transport == Some(Transport::Tcp));
-            let mut ports: Vec<MeshPort> =
-                tcp_ports.map(|port| self.resolve_mesh_port(&key, &service, port, routes)).collect();
+            let resolve_port = |port: &ServicePortInfo| {
+                let hostname = service_fqdn(&key.name, &key.namespace, self.domain);
+                let endpoint = CapturedEndpoint { hostname, port: port.number, transport: Transport::Tcp };
+                let has_listener = self.captured_endpoints.contains(&endpoint);
+                let routes = if has_listener { &mut unreported_routes } else { &mut *routes };
+                self.resolve_mesh_port(&key, &service, port, routes)
+            };
+            let mut ports: Vec<MeshPort> = tcp_ports.map(resolve_port).collect();
             if service.headless {
                 let known = endpoint_ports.get_mut(&key.namespace).and_then(|all| all.remove(&key.name));
                 ports = with_target_ports(ports, &service, known.unwrap_or_default());
@@ -74,11 +83,6 @@ impl PolicyResolver<'_> {
             let mut backend = self.service_backend(key, service, port);
             backend.session_affinity_timeout = service.affinity_timeout;
             entry.backends.push(BackendSource::Service(backend).into());
-        }
-        let hostname = service_fqdn(&key.name, &key.namespace, self.domain);
-        let endpoint = CapturedEndpoint { hostname, port: port.number, transport: Transport::Tcp };
-        if self.captured_endpoints.contains(&endpoint) {
-            return entry;
         }
         if entry.protocol == MeshProtocol::Opaque {
             RouteResolver::new(self, routes).reject_opaque_port_routes(key, port.number);

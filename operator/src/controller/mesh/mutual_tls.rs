@@ -61,7 +61,13 @@ pub(in crate::controller) fn report_mutual_tls(
     }
     let update = match mesh.access.mode {
         MeshMode::Permissive => permissive_condition(&pods),
-        MeshMode::Strict => strict_condition(mesh, &pods),
+        MeshMode::Strict => {
+            let gaps = [
+                ("RefNotPermitted", describe_unexported_namespaces(policy, mesh, index)),
+                ("Overridden", describe_overridden_pods(policy, mesh, index)),
+            ];
+            strict_condition(mesh, &pods, gaps)
+        }
     };
     let is_bypassable = update.status == ConditionStatus::False || update.reason == HOSTS_FILE_REASON;
     let is_worse = updates.enforced.as_ref().is_none_or(|enforced| {
@@ -144,9 +150,34 @@ fn permissive_condition(pods: &[MeshPod]) -> ConditionUpdate {
     )
 }
 
-fn strict_condition(mesh: &MeshSpec, pods: &[MeshPod]) -> ConditionUpdate {
+/// Describes the listed namespaces whose Services are called directly.
+fn describe_unexported_namespaces(policy: &ObjectKey, mesh: &MeshSpec, index: &Index) -> Option<String> {
+    let is_unexported = |other: &&String| {
+        **other != policy.namespace && !index.allows_service_access(other, &policy.namespace)
+    };
+    let other = mesh.namespaces.iter().find(is_unexported)?;
+    Some(format!("calls to namespace {other} are plaintext, because it does not export its Services"))
+}
+
+/// Describes the pods that merge `policy` with another one whose different mesh takes precedence.
+fn describe_overridden_pods(policy: &ObjectKey, mesh: &MeshSpec, index: &Index) -> Option<String> {
+    let by_policy = index.pods_by_policy(&policy.namespace);
+    by_policy.matched_pods_by_combined_policy(&policy.name).find_map(|(name, mut pods)| {
+        let info = index.policy(&ObjectKey::new(&policy.namespace, name))?;
+        info.policy.as_ref().ok()?.spec.mesh.as_ref().filter(|other| *other != mesh)?;
+        let pod = pods.next()?;
+        Some(format!("pod {} uses the mesh of a policy with higher precedence", pod.name))
+    })
+}
+
+/// `gaps` holds the reason and the description of each problem that the pods' reports do not show.
+fn strict_condition(
+    mesh: &MeshSpec,
+    pods: &[MeshPod],
+    gaps: [(&'static str, Option<String>); 2],
+) -> ConditionUpdate {
     use ConditionStatus::{False, True, Unknown};
-    if pods.is_empty() {
+    if pods.is_empty() && gaps.iter().all(|(_, text)| text.is_none()) {
         return ConditionUpdate::new(Unknown, NO_PODS_REASON, "no pod uses the mesh");
     }
     let findings = [
@@ -159,8 +190,9 @@ fn strict_condition(mesh: &MeshSpec, pods: &[MeshPod]) -> ConditionUpdate {
         (Unknown, "Unreachable", describe_unreachable(pods)),
         (Unknown, PENDING_REASON, describe_unconfirmed(pods)),
     ];
+    let findings = gaps.map(|(reason, text)| (False, reason, text)).into_iter().chain(findings);
     let findings: Vec<_> =
-        findings.into_iter().filter_map(|(status, reason, text)| Some((status, reason, text?))).collect();
+        findings.filter_map(|(status, reason, text)| Some((status, reason, text?))).collect();
     if let Some((status, reason, _)) = findings.first() {
         let sentences: Vec<&str> = findings.iter().map(|(_, _, text)| text.as_str()).collect();
         return ConditionUpdate::new(*status, reason, sentences.join(". "));

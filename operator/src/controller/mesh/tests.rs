@@ -162,7 +162,7 @@ fn headless_service_lists_target_ports() {
 }
 
 #[test]
-fn routes_attach_to_ports_without_listener() {
+fn routes_attach_to_http_ports() {
     let index = Index::default();
     let ports = json!([
         {"name": "a", "port": 80}, {"name": "b", "port": 81}, {"name": "c", "port": 82, "appProtocol": "tcp"},
@@ -183,7 +183,7 @@ fn routes_attach_to_ports_without_listener() {
     let routed: Vec<_> =
         ports.iter().map(|port| (port.protocol, port.routes.len(), port.sites.len())).collect();
     let http = (MeshProtocol::Http, 1, 1);
-    assert_eq!(routed, [http, (MeshProtocol::Detect, 0, 0), (MeshProtocol::Opaque, 0, 0), http]);
+    assert_eq!(routed, [http, http, (MeshProtocol::Opaque, 0, 0), http]);
     assert_eq!(ports[3].sites[0].settings.protocol, Some(BackendProtocol::Http2));
     assert_eq!(config(&plan).http[0].routes.len(), 1);
 
@@ -381,6 +381,23 @@ fn combining_policy_reports_its_mesh() {
     assert_eq!(reconcile_with(&index, "data", None).conditions.mutual_tls, None);
     let conditions = reconcile_with(&index, "mesh", None).conditions;
     assert_condition(conditions.mutual_tls.as_ref(), ConditionStatus::True, "Strict", "");
+
+    add_policy_with_spec(&index, "shop", "data", "{mesh: {}}");
+    let conditions = reconcile_with(&index, "mesh", None).conditions;
+    assert_condition(conditions.mutual_tls.as_ref(), ConditionStatus::False, "Overridden", "pod web");
+}
+
+#[test]
+fn unexported_namespace_is_plaintext() {
+    let index = Index::default();
+    add_namespace(&index, "pay", "");
+    let conditions = reconcile(&index, "{mesh: {mode: Strict, namespaces: [pay]}}").conditions;
+    assert_condition(
+        conditions.mutual_tls.as_ref(),
+        ConditionStatus::False,
+        "RefNotPermitted",
+        "namespace pay",
+    );
 }
 
 #[test]
