@@ -106,4 +106,23 @@ spec:
           readOnlyRootFilesystem: true
           runAsUser: 0
           runAsGroup: 0
+{{- if hasPrefix "system-" (.Values.nodeAgent.priorityClassName | default "") }}
+---
+# GKE admits a system priority class only in a namespace that has a quota for it.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- toYaml $labels | nindent 4 }}
+spec:
+  hard:
+    pods: 1M
+  scopeSelector:
+    matchExpressions:
+    - scopeName: PriorityClass
+      operator: In
+      values: [{{ .Values.nodeAgent.priorityClassName | quote }}]
+{{- end }}
 {{- end }}

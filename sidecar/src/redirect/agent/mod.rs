@@ -10,7 +10,7 @@ mod process;
 mod tests;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs::File,
     io,
     os::fd::AsFd,
@@ -36,6 +36,8 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(10);
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_PODS: usize = 16;
+/// Any pod can declare rules, so their number must not be able to exhaust the agent's memory.
+const MAX_ARGUMENTS: usize = 4096;
 /// A pod's status can lag behind its process, so failures are logged as warnings only after this time.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
 
@@ -72,7 +74,7 @@ struct NodeAgent {
     node: String,
     client: kube::Client,
     /// The network namespaces of the agent, which uses the node's, and of the node's first process.
-    host_namespaces: [NamespaceId; 2],
+    host_namespaces: Vec<NamespaceId>,
 }
 
 /// Serves the pods of `node`. Returns only if the agent cannot work at all.
@@ -85,7 +87,9 @@ pub(crate) async fn serve(node: String) -> Result<(), AgentError> {
         let pids = process::list_pids().map_err(AgentError::Processes)?;
         let due = select_due(&mut schedules, &pids, Instant::now());
         let waiting = due.into_iter().filter_map(|(pid, age)| Some((WaitingProcess::inspect(pid)?, age)));
-        stream::iter(waiting)
+        // A container gets one attempt per scan, however many processes it starts.
+        let mut containers = HashSet::new();
+        stream::iter(waiting.filter(|(process, _)| containers.insert(process.cgroups.clone())))
             .for_each_concurrent(MAX_CONCURRENT_PODS, |(process, age)| agent.serve_process(process, age))
             .await;
         time::sleep(SCAN_INTERVAL).await;
@@ -153,7 +157,9 @@ fn rules_for_process(pod: &Pod, node: &str, cgroups: &str) -> Result<RedirectArg
     }
     let container =
         spec.init_containers.iter().flatten().find(|container| container.name == REDIRECT_CONTAINER);
-    let rules = container.and_then(|container| RedirectArgs::try_parse_from(container.args.as_ref()?).ok());
+    let args =
+        container.and_then(|container| container.args.as_ref()).filter(|args| args.len() <= MAX_ARGUMENTS);
+    let rules = args.and_then(|args| RedirectArgs::try_parse_from(args).ok());
     rules.filter(|rules| rules.wait).ok_or(AgentError::NoRules)
 }
 

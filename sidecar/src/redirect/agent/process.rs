@@ -67,10 +67,11 @@ pub(super) fn list_pids() -> io::Result<Vec<u32>> {
     Ok(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
 }
 
-/// Returns the network namespaces of this process and of process 1.
-pub(super) fn host_namespaces() -> io::Result<[NamespaceId; 2]> {
+/// Returns the network namespaces of this process and, if it can be inspected, of process 1. Where the node is
+/// itself a sandbox, process 1 can be out of reach even for a privileged container.
+pub(super) fn host_namespaces() -> io::Result<Vec<NamespaceId>> {
     let id = |path| namespace_id(&File::open(path)?);
-    Ok([id("/proc/self/ns/net")?, id("/proc/1/ns/net")?])
+    Ok([id("/proc/self/ns/net")?].into_iter().chain(id("/proc/1/ns/net")).collect())
 }
 
 fn namespace_id(namespace: &File) -> io::Result<NamespaceId> {
