@@ -13,7 +13,10 @@ use std::{
     str::FromStr,
 };
 
-use crate::{config::Transport, units::ValueError};
+use crate::{
+    config::{Mesh, MeshPort, MeshService, Transport},
+    units::ValueError,
+};
 
 /// Environment variable that lists the host names and ports whose traffic the sidecar intercepts, separated
 /// by commas.
@@ -39,6 +42,17 @@ pub struct CapturedPort {
 }
 
 impl CapturedPort {
+    /// Returns the Service and port of `mesh` that this port's name, such as `cart.shop.svc.cluster.local`,
+    /// refers to.
+    pub fn find_in_mesh<'a>(&self, mesh: &'a Mesh) -> Option<(&'a MeshService, &'a MeshPort)> {
+        let has_name = |service: &&MeshService| {
+            self.name.split('.').take(3).eq([&*service.name, &*service.namespace, "svc"])
+        };
+        let service = mesh.services.iter().filter(|service| !service.headless).find(has_name)?;
+        let port = service.ports.iter().find(|port| port.port == self.port)?;
+        (self.transport == Transport::Tcp).then_some((service, port))
+    }
+
     /// Returns the loopback address for the intercepted host name at `index` in a policy. Addresses start at
     /// 127.80.0.1, because other software uses 127.0.x, 127.1.x and 127.255.x.
     pub fn loopback_address(index: u16) -> Ipv4Addr {

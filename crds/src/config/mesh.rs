@@ -5,8 +5,7 @@ use std::net::IpAddr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{HttpRoute, MeshAccess, Site, Transport, WeightedSource, is_default};
-use crate::captured::CapturedPort;
+use super::{HttpRoute, MeshAccess, Site, WeightedSource, is_default};
 
 /// The Services that a sidecar reaches through the mesh, and who may call its pod.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -85,16 +84,6 @@ pub enum MeshProtocol {
 }
 
 impl Mesh {
-    /// Returns the Service and port that a captured name, such as `cart.shop.svc.cluster.local`, refers to.
-    pub fn find_captured(&self, captured: &CapturedPort) -> Option<(&MeshService, &MeshPort)> {
-        let has_name = |service: &&MeshService| {
-            captured.name.split('.').take(3).eq([&*service.name, &*service.namespace, "svc"])
-        };
-        let service = self.services.iter().filter(|service| !service.headless).find(has_name)?;
-        let port = service.ports.iter().find(|port| port.port == captured.port)?;
-        (captured.transport == Transport::Tcp).then_some((service, port))
-    }
-
     /// Returns the backend sources of all ports, including those of their sites.
     pub fn backend_sources(&self) -> impl Iterator<Item = &WeightedSource> {
         let ports = self.services.iter().flat_map(|service| &service.ports);

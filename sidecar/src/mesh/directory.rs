@@ -82,7 +82,7 @@ impl Directory {
             }
         }
         for captured in captured::pod_ports() {
-            if let Some((service, port)) = config.find_captured(captured) {
+            if let Some((service, port)) = captured.find_in_mesh(&config) {
                 directory.add_destination(captured.listen_addr, &service.qualified_name().into(), port);
             }
         }

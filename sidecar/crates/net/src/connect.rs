@@ -1,12 +1,12 @@
 //! Outbound connections over TCP or Unix sockets, with optional TLS. If a server has several addresses, the
 //! first one to accept is used.
 
-use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use crds::{mesh::EdgeProtocol, units::Address};
 use futures::{StreamExt, stream::FuturesUnordered};
 use rustix::net::SocketAddrUnix;
-use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
+use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use tokio::{
     io::AsyncWriteExt,
     net::UnixStream,
@@ -14,7 +14,8 @@ use tokio::{
 };
 
 use super::{
-    AsyncTcpStream, HopChain, Socket as Connected, Stream,
+    HopChain, Socket as Connected, Stream,
+    connect_tcp::connect_tcp,
     hop_chain::ConnectionSource,
     mesh::{TunnelCall, TunnelPeer, TunnelProtocol},
     tls::TlsPeer,
@@ -196,39 +197,6 @@ fn connect_unix_with_hops(address: &Address, path: &Path, hops: &Arc<HopChain>) 
     };
     hops.connect(address, connect, source)?.keep_registered();
     UnixStream::from_std(socket.into())
-}
-
-pub(crate) async fn connect_tcp(
-    address: &Address,
-    ip: SocketAddr,
-    hops: Option<&Arc<HopChain>>,
-    probe_only: bool,
-) -> io::Result<AsyncTcpStream> {
-    let kind = Type::STREAM.nonblocking();
-    let socket = Socket::new(Domain::for_address(ip), kind, Some(Protocol::TCP))?;
-    if probe_only {
-        // Delay the final ACK of the TCP handshake, so that the probe can reset the connection before the
-        // server's application accepts it.
-        socket.set_tcp_quickack(false)?;
-    } else {
-        socket.set_tcp_nodelay(true)?;
-    }
-    let connect = || AsyncTcpStream::start_connect(&socket, ip);
-    let registration = match hops {
-        None => connect().map(|()| None)?,
-        Some(hops) => {
-            let source = || {
-                let local = socket.local_addr()?.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
-                Ok(ConnectionSource::tcp(local, ip.port()))
-            };
-            Some(hops.connect(address, connect, source)?)
-        }
-    };
-    let connected = AsyncTcpStream::finish_connect(socket).await?;
-    if let Some(registration) = registration {
-        registration.keep_registered();
-    }
-    Ok(connected)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ pub mod buffer;
 pub mod captured;
 pub mod clock;
 mod connect;
+mod connect_tcp;
 mod deadline_timer;
 pub mod disk;
 pub mod dns;

@@ -348,7 +348,7 @@ impl RuntimeConfig {
     }
 
     fn mesh_entry(&self, port: &CapturedPort) -> Option<ValidatedListener> {
-        self.mesh.as_ref()?.find_captured(port)?;
+        port.find_in_mesh(self.mesh.as_ref()?)?;
         let name = format!("{}:{}", port.name, port.port);
         Some(ValidatedListener::MeshEntry(MeshEntry { name, address: port.listen_addr }))
     }

@@ -24,7 +24,7 @@ use tokio_rustls::TlsConnector;
 use super::{ALPN, EdgeTable, TunnelHeader, TunnelReply};
 use crate::{
     AsyncTcpStream, Keepalive,
-    connect::connect_tcp,
+    connect_tcp::connect_tcp,
     limits::LogThrottle,
     tls::{Account, MutualTls, TrustedPeers, WorkloadIdentity, explain_handshake_error},
     tls_session::TlsSession,

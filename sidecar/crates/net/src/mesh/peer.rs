@@ -19,7 +19,7 @@ use super::{
     TunnelReply,
     client::{AnsweredTunnel, TunnelFailure},
 };
-use crate::{Socket, connect::connect_tcp};
+use crate::{Socket, connect_tcp::connect_tcp};
 
 const INITIAL_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(15);
