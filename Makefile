@@ -86,6 +86,10 @@ test-long: test-images ## Run the cluster scenarios that take minutes each (part
 test-unsafe: ## Test the modules that contain unsafe code under AddressSanitizer
 	hack/test-sanitized
 
+.PHONY: test-arm64
+test-arm64: ## Cross-build for arm64 and run the sidecar's socket and process tests under qemu-user (not in `test-all`)
+	hack/test-arm64
+
 .PHONY: check-plugin
 check-plugin: ## Check that the kubectl plugin compiles for macOS and Windows (not in `test-all`)
 	hack/check-plugin
