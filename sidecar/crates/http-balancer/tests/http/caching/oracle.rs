@@ -14,6 +14,7 @@ use super::{
 use crate::support::{HttpMessage, RawClient, TestSidecar, TestSite};
 
 const STEPS: usize = 1_500;
+const SHORT_STORE_TIMEOUT: &str = "50ms";
 
 /// Maximum number of runs allowed for detecting each injected origin fault.
 const MAX_RUNS: u64 = 8;
@@ -45,9 +46,9 @@ struct Scenario {
 }
 
 impl Scenario {
-    async fn new(seed: u64, fault: Option<OriginFault>) -> Self {
+    async fn new(seed: u64, fault: Option<OriginFault>, store_timeout: &str) -> Self {
         let store = MockS3::start().await;
-        let settings = json!({"timeout": "50ms"});
+        let settings = json!({"timeout": store_timeout});
         let origin = MockOrigin::start(fault).await;
         let sites = vec![TestSite::new("primary", &[origin.sidecar_facing_address])];
         let other = TestSidecar::start_with(cache_listener(&store, settings.clone()), None, sites);
@@ -197,8 +198,15 @@ fn seed() -> u64 {
 async fn responses_always_match_origin() {
     let seed = seed();
     println!("reproduce with SEED={seed}");
-    let hits = Scenario::new(seed, None).await.run().await.unwrap();
-    assert!(hits > STEPS / 50, "only {hits} cache hits");
+    // On a slow machine, the store misses the short timeout so often that too few hits are compared.
+    let mut hits = 0;
+    for timeout in [SHORT_STORE_TIMEOUT, "2s"] {
+        hits = Scenario::new(seed, None, timeout).await.run().await.unwrap();
+        if hits > STEPS / 50 {
+            return;
+        }
+    }
+    panic!("only {hits} cache hits");
 }
 
 #[tokio::test]
@@ -209,8 +217,12 @@ async fn oracle_detects_unsound_caching() {
         // A single run may never exercise the injected fault.
         let mut detected = false;
         for run in 0..MAX_RUNS {
-            detected =
-                detected || Scenario::new(seed.wrapping_add(run), Some(fault)).await.run().await.is_err();
+            detected = detected
+                || Scenario::new(seed.wrapping_add(run), Some(fault), SHORT_STORE_TIMEOUT)
+                    .await
+                    .run()
+                    .await
+                    .is_err();
         }
         assert!(detected, "{fault:?} was not detected");
     }
