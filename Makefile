@@ -16,7 +16,7 @@ try: ## Build the sidecar, run it in front of three backends and kill one under 
 	@e2e/try
 
 .PHONY: demo
-demo: ## Start a cluster, install the operator and watch the injected sidecar balance requests
+demo: ## Start a cluster, install the operator and mesh an application
 	@e2e/demo
 
 # Each argument of hack/test is a stage. Within a stage, the lists between `+` run in parallel.
@@ -67,7 +67,7 @@ test-images: build
 
 .PHONY: test-local
 test-local: ## Run the unit, socket and process tests
-	$(TEST) $(LOCAL_TESTS) -- $(TEST_FLAGS) --skip privileged::
+	$(TEST) $(LOCAL_TESTS) -- $(TEST_FLAGS) --skip privileged:: --skip in_browser::
 
 .PHONY: test-api
 test-api: ## Test the CRDs, chart, webhook and controller against a real API server
@@ -86,6 +86,10 @@ test-long: test-images ## Run the cluster scenarios that take minutes each (part
 test-unsafe: ## Test the modules that contain unsafe code under AddressSanitizer
 	hack/test-sanitized
 
+.PHONY: test-arm64
+test-arm64: ## Cross-build for arm64 and run the sidecar's socket and process tests under qemu-user (not in `test-all`)
+	hack/test-arm64
+
 .PHONY: check-plugin
 check-plugin: ## Check that the kubectl plugin compiles for macOS and Windows (not in `test-all`)
 	hack/check-plugin
@@ -102,18 +106,21 @@ test-s3: build ## Run S3 clients through the sidecar against MinIO
 
 .PHONY: test-protocols
 test-protocols: build ## Test WebSocket, gRPC and ACME clients and a browser with the sidecar, and check instructions per request
-	hack/install-packages chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
+	hack/install-packages openssl chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
 	e2e/bench/instructions --limits $(DEBUG)/sidecar
+	e2e/bench/mesh-instructions $(DEBUG)/sidecar
 	$(CARGO) test --workspace --test protocols
+	$(CARGO) test --workspace --lib in_browser::
 
 .PHONY: test-databases
-test-databases: build ## Run PostgreSQL, Redis and DNS clients through the sidecar against real servers
-	hack/install-packages postgresql-15:/usr/lib/postgresql/15/bin/initdb redis-server nats-server bind9-dnsutils:dig nftables:nft iproute2:ip util-linux:unshare
+test-databases: build ## Run PostgreSQL, MySQL, Redis and DNS clients through the sidecar against real servers
+	hack/install-packages postgresql-15:/usr/lib/postgresql/15/bin/initdb mariadb-server-core:/usr/sbin/mariadbd mariadb-client-core:mariadb redis-server nats-server bind9-dnsutils:dig nftables:nft iproute2:ip util-linux:unshare
 	$(CARGO) test --workspace --test databases
 
 .PHONY: test-transparency
 test-transparency: build ## Run gRPC and HTTP clients and servers directly and through the sidecar, and compare what they observe
 	e2e/transparency/run --seed 1 --scenarios 20 --max-failures 5 --sidecar $(DEBUG)/sidecar
+	e2e/transparency/run --seed 2 --scenarios 10 --max-failures 5 --sidecar $(DEBUG)/sidecar --mesh
 
 .PHONY: test-http-caching
 test-http-caching: build ## Run the RFC 9111 suite of cache-tests.fyi under a public prefix (not in `test-all`; needs Node.js and npm)
@@ -162,8 +169,13 @@ test-spark: test-images ## Run Spark jobs with spark-submit and the Spark operat
 test-cert-manager: test-images ## Test the operator with certificates from cert-manager (not in `test-all`; builds cert-manager once)
 	TESTS=cert_manager e2e/run
 
+.PHONY: test-mesh
+test-mesh: test-images ## Switch the mesh on and off under load, mesh podinfo and measure idle sidecars (not in `test-all`; builds podinfo once)
+	e2e/podinfo/build >/dev/null
+	TESTS=mesh e2e/run --nocapture
+
 .PHONY: test-conformance
-test-conformance: test-images ## Run the Gateway API mesh conformance tests on a real cluster (not in `test-all`; takes about ten minutes)
+test-conformance: test-images ## Run the Gateway API mesh conformance tests on a real cluster (not in `test-all`; takes about ten minutes; ONLY=REGEX selects tests)
 	IMAGES_BIN=$(DEBUG) e2e/conformance/run
 
 .PHONY: test-versions

@@ -33,6 +33,9 @@ const FULL_RE2_MIN_CONFIG_VERSION: u32 = 5;
 /// sidecars reject a cache without a bucket, and an unknown algorithm.
 const DISK_CACHE_MIN_CONFIG_VERSION: u32 = 5;
 
+/// The first configuration version that supports the mesh.
+const MESH_MIN_CONFIG_VERSION: u32 = 5;
+
 /// A pattern that never matches, substituted for patterns that older sidecars cannot compile.
 const NEVER_MATCHING_PATTERN: &str = r"\b\B";
 
@@ -58,7 +61,8 @@ pub(super) fn required_version(config: &SidecarConfig) -> u32 {
     let re2 = config.http.iter().any(needs_full_re2).then_some(FULL_RE2_MIN_CONFIG_VERSION);
     let disk_cache =
         config.http.iter().any(uses_disk_cache_features).then_some(DISK_CACHE_MIN_CONFIG_VERSION);
-    let features = features.chain(disk_cache);
+    let mesh = config.mesh.as_ref().map(|_| MESH_MIN_CONFIG_VERSION);
+    let features = features.chain(disk_cache).chain(mesh);
     http.chain(tcp).chain(features).chain(re2).max().unwrap_or(BASE_CONFIG_VERSION)
 }
 
@@ -68,6 +72,9 @@ pub(super) fn downgrade(original: &SidecarConfig, version: u32) -> SidecarConfig
         true => original.filter_listeners(|listener| !listener.is_captured),
         false => original.clone(),
     };
+    if version < MESH_MIN_CONFIG_VERSION {
+        config.mesh = None;
+    }
     if version < IDENTITY_MIN_CONFIG_VERSION {
         config.http.retain(|listener| !http_needs_identity(listener));
         config.tcp.retain(|listener| !tcp_needs_identity(listener));

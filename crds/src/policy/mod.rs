@@ -14,6 +14,7 @@ mod injection;
 mod jwt;
 mod kv;
 mod login;
+mod mesh;
 mod proxy;
 mod replacement;
 mod rollout;
@@ -52,6 +53,7 @@ pub use login::{
     CLIENT_ID_FIELD, CLIENT_SECRET_FIELD, COOKIE_SECRET_FIELD, ExternalAuthSpec, OidcClientSource, OidcSpec,
     PasswordsSecret, PasswordsSource,
 };
+pub use mesh::MeshSpec;
 pub use proxy::{ForwardProxy, ProxyUrlSecret};
 pub use replacement::{ControllerReference, PodReplacement, ReplacementState};
 pub use rollout::{PromotionMode, Rollout, RolloutPhase, RolloutStatus};
@@ -172,6 +174,22 @@ const DEFAULT_SITE_NAME: &str = "main";
     "rule": "!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key))))",
     "message": "a file sourced from a key requires the key-value store: kv must be set",
     "refusedIf": "a file has a `key` and `kv` is missing",
+}), json!({
+    "rule": "!has(self.mesh) || !has(self.http) || self.http.all(l, !has(l.port) || !(l.port in [15472, 15473]))",
+    "message": "a listener must not use port 15472 or 15473, which the mesh needs: change the listener's port",
+    "refusedIf": "`mesh` is set and a listener uses port 15472 or 15473",
+}), json!({
+    "rule": "!has(self.mesh) || !has(self.tcp) || self.tcp.all(l, !has(l.port) || !(l.port in [15472, 15473]))",
+    "message": "a listener must not use port 15472 or 15473, which the mesh needs: change the listener's port",
+    "refusedIf": "`mesh` is set and a listener uses port 15472 or 15473",
+}), json!({
+    "rule": "!has(self.mesh) || !has(self.kv) || !(self.kv.port in [15472, 15473])",
+    "message": "kv.port must not be 15472 or 15473, which the mesh needs: change kv.port",
+    "refusedIf": "`mesh` is set and `kv.port` is 15472 or 15473",
+}), json!({
+    "rule": "!has(self.mesh) || self.injection.mode != 'Container'",
+    "message": "mesh needs a native sidecar, which starts before the application: set injection.mode to Auto or Native",
+    "refusedIf": "`mesh` is set and `injection.mode` is `Container`",
 })]))]
 pub struct SidecarPolicySpec {
     /// Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace.
@@ -199,6 +217,12 @@ pub struct SidecarPolicySpec {
     /// an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
     #[serde(default, skip_serializing_if = "CaptureMode::is_hosts_file")]
     pub capture: CaptureMode,
+
+    /// Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between
+    /// pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they
+    /// capture. Affects only new pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mesh: Option<MeshSpec>,
 
     /// HTTP listeners that the sidecar opens for the application.
     #[serde(default)]
@@ -315,6 +339,7 @@ impl SidecarPolicySpec {
         let sites = self.http.iter().flat_map(|http| &http.sites).map(|site| site.tls.as_ref());
         let sites = sites.chain(self.tcp.iter().map(|tcp| tcp.backend_tls.as_ref().map(|tls| &tls.settings)));
         self.kv.is_some()
+            || self.mesh.is_some()
             || listeners.flatten().any(|tls| tls.settings.identity.is_some())
             || sites.flatten().any(|tls| tls.identity.is_some())
     }

@@ -17,6 +17,7 @@ mod plan;
 mod service_manager;
 mod signals;
 pub(crate) mod status_socket;
+pub(crate) mod tap;
 
 use std::{
     fmt, io,
@@ -56,6 +57,7 @@ use crate::{
     acme::CertificateManager,
     admin::{self, AdminError, SidecarHealth},
     identity,
+    mesh::{ListenerDeps, Mesh, MeshOptions},
 };
 
 /// Time allowed for background tasks to exit after all connections have closed.
@@ -85,6 +87,8 @@ pub struct RuntimeOptions {
     pub admin_address_tx: Option<oneshot::Sender<SocketAddr>>,
     /// Path of a Unix socket that reports whether any TCP listener has a healthy backend.
     pub status_socket: Option<PathBuf>,
+    /// Set if the pod is part of a mesh.
+    pub mesh: Option<MeshOptions>,
 }
 
 /// Where the configuration comes from.
@@ -152,6 +156,8 @@ pub enum RuntimeError {
     SignalHandlerSetup(#[source] io::Error),
     #[error(transparent)]
     AdminServer(#[from] AdminError),
+    #[error(transparent)]
+    MeshPort(#[from] net::BindError),
     /// A required configuration could not be applied, for example because an address is in use.
     #[error("{0}")]
     RequiredConfigFailed(String),
@@ -220,7 +226,7 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     let state = Arc::new(StateDir::new(options.state_dir.clone()));
     state.create_dir();
     if let Some(directory) = &options.state_dir {
-        let hooks = hooks::serve(directory.clone(), leave.clone(), health.clone());
+        let hooks = hooks::serve(directory.clone(), leave.clone(), health.clone(), log_writer.tap().clone());
         tasks.spawn(stop.clone().run_until_cancelled_owned(hooks));
     }
     let identity = build_identity_manager(&options, &mut registry, &tls, dns.clone());
@@ -233,9 +239,20 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
         allow_commands,
     };
     let files = FileManager::start(services, &mut registry, &tasks, stop.clone());
+    let mesh = options.mesh.take().map(|options| {
+        let deps = ListenerDeps {
+            services: shared_services.clone(),
+            http_metrics: listener_metrics.http.clone(),
+            tcp_metrics: listener_metrics.tcp.clone(),
+        };
+        Mesh::start(options, tls.identity(), deps, &workers, &mut registry)
+    });
+    let mesh = mesh.transpose()?;
+    let mesh_state = mesh.as_ref().map(|mesh| Arc::clone(mesh.state()));
     let credentials = Arc::new(credentials::CredentialsEndpoint::default());
-    let mut endpoints =
-        admin::AdminEndpoints::new(health.clone(), registry).with_credentials(credentials.clone());
+    let mut endpoints = admin::AdminEndpoints::new(health.clone(), registry)
+        .with_credentials(credentials.clone())
+        .with_mesh(mesh_state.clone());
     if options.local_metrics {
         endpoints = endpoints.restrict_metrics_to_pod();
     }
@@ -250,7 +267,8 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
         tasks.spawn(stop.clone().run_until_cancelled_owned(pod_watch));
     }
     let discovery = Discovery::new(cluster.clone(), dns, state.clone(), tasks.clone(), stop.clone())
-        .with_locality(options.locality.clone());
+        .with_locality(options.locality.clone())
+        .with_tunnels(mesh_state.map(|mesh| Arc::clone(mesh.tunnel_client())));
     let mut config_updates = watch_config(&options, &cluster, &identity, &tasks, &stop);
     let admin_address_tx = options.admin_address_tx.take();
     let mut control = ControlLoop::new(
@@ -260,6 +278,7 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
         listener_metrics,
         tls,
         shared_services,
+        mesh,
         identity,
         certificates,
         metrics,

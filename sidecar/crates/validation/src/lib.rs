@@ -15,6 +15,7 @@ mod kv;
 mod l4;
 mod lines;
 mod listeners;
+mod mesh;
 mod middleware;
 mod nesting;
 mod problem;

@@ -12,6 +12,7 @@ mod client_address;
 mod client_id;
 pub(super) mod forwarded_headers;
 mod local_endpoints;
+mod mesh_stats;
 mod rate_limit;
 pub(super) mod sidekick_page;
 pub(super) mod trace;
@@ -26,13 +27,14 @@ use sidecar_core::telemetry::{
     log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporters,
 };
 use sidecar_net::{
+    mesh::EdgeCounters,
     problem::{Problem, ok_or_record},
     tls::TlsServer,
 };
 
 pub(super) use self::authentication::{AuthorizedRequest, Reauthorization};
 use self::{
-    access_log::{AccessLogger, SpanExport},
+    access_log::{AccessLogger, ListenerTap, SpanExport},
     authentication::PendingDecision,
     client_address::TrustedProxies,
     local_endpoints::LocalEndpoint,
@@ -155,6 +157,7 @@ pub struct Filters {
     access_log: Option<AccessLogger>,
     /// The access log for health checks.
     health_check_log: Option<AccessLogger>,
+    tap: ListenerTap,
     tracing: Option<Tracing>,
     span_export: Option<SpanExport>,
     rate_limits: RateLimits,
@@ -166,6 +169,8 @@ pub struct Filters {
     /// The retry policy for requests that match no route.
     pub(super) retry: RetryPolicy,
     trusted_proxies: TrustedProxies,
+    /// Counts the requests of a mesh Service that were not sent to any backend.
+    unsent_mesh_edge: Option<Arc<EdgeCounters>>,
     /// Route tables, newest first. An older table stays in use until the backends of the newer one have been
     /// resolved.
     route_tables: Vec<Arc<RoutingSnapshot>>,
@@ -223,6 +228,7 @@ impl Filters {
             health_check_log: log
                 .filter(|log| log.of.includes_health_checks())
                 .map(|log| AccessLogger::new(log, &services.log_writer)),
+            tap: ListenerTap::new(services.log_writer.tap(), log),
             tracing: config.tracing.clone(),
             span_export: exporter.map(|exporter| SpanExport::new(exporter, log)),
             rate_limits: RateLimits::new(
@@ -232,9 +238,16 @@ impl Filters {
             authenticator,
             public_requests: public,
             cache: open_cache(config, &services.caches, previous),
+            unsent_mesh_edge: None,
             trusted_proxies: TrustedProxies::new(&config.settings.trusted_proxies),
             route_tables: route_tables.take(1 + MAX_PREVIOUS_ROUTE_TABLES).collect(),
         })
+    }
+
+    /// Counts the requests that are not sent to any backend on `edge`.
+    #[must_use]
+    pub fn with_unsent_mesh_edge(self, edge: Arc<EdgeCounters>) -> Self {
+        Self { unsent_mesh_edge: Some(edge), ..self }
     }
 
     /// Runs the remaining filters until one responds or has to wait.

@@ -10,6 +10,7 @@ pub(crate) mod fuzzing;
 mod line;
 mod redact;
 mod span;
+mod tap;
 
 use std::{
     rc::Rc,
@@ -27,12 +28,13 @@ use sidecar_core::{
     telemetry::{log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporter},
 };
 
+pub(super) use self::tap::ListenerTap;
 use self::{
     line::{LogRecord, RecordKind},
     redact::QueryRedactor,
     span::SpanDetails,
 };
-use super::{FilterState, Filters, trace::TraceContext};
+use super::{FilterState, Filters, mesh_stats, trace::TraceContext};
 use crate::{context::RequestContext, message::RequestHead};
 
 /// A listener's access log: its format, filters and output.
@@ -228,11 +230,15 @@ impl Drop for RequestLog<'_> {
         {
             self.write(logger, &mut self.state.log_buffer.borrow_mut());
         }
+        if self.filters.tap.has_readers() {
+            self.filters.tap.publish(self);
+        }
         if let (Some(spans), Some(trace)) = (self.filters.span_export(), &self.trace)
             && trace.span_ids().is_some()
         {
             self.export_span(spans, trace);
         }
+        mesh_stats::record(self.filters, &self.context, self.request, self.started_at);
         // Drop the reference to the backend. Otherwise an idle client connection would keep a removed backend
         // in memory.
         self.context.backend.take();

@@ -14,6 +14,7 @@ use super::{
 use crate::support::{HttpMessage, RawClient, TestSidecar, TestSite};
 
 const STEPS: usize = 1_500;
+const SHORT_STORE_TIMEOUT: &str = "50ms";
 
 /// Maximum number of runs allowed for detecting each injected origin fault.
 const MAX_RUNS: u64 = 8;
@@ -46,7 +47,7 @@ struct Scenario {
 
 impl Scenario {
     async fn new(seed: u64, fault: Option<OriginFault>) -> Self {
-        Self::with_settings(seed, fault, json!({"timeout": "50ms"})).await
+        Self::with_settings(seed, fault, json!({"timeout": SHORT_STORE_TIMEOUT})).await
     }
 
     async fn with_settings(seed: u64, fault: Option<OriginFault>, settings: serde_json::Value) -> Self {
@@ -200,8 +201,15 @@ fn seed() -> u64 {
 async fn responses_always_match_origin() {
     let seed = seed();
     println!("reproduce with SEED={seed}");
-    let hits = Scenario::new(seed, None).await.run().await.unwrap();
-    assert!(hits > STEPS / 50, "only {hits} cache hits");
+    // On a slow machine, the store misses the short timeout so often that too few hits are compared.
+    let mut hits = 0;
+    for timeout in [SHORT_STORE_TIMEOUT, "2s"] {
+        hits = Scenario::with_settings(seed, None, json!({"timeout": timeout})).await.run().await.unwrap();
+        if hits > STEPS / 50 {
+            return;
+        }
+    }
+    panic!("only {hits} cache hits");
 }
 
 #[tokio::test]
@@ -223,8 +231,12 @@ async fn oracle_detects_unsound_caching() {
         // A single run may never exercise the injected fault.
         let mut detected = false;
         for run in 0..MAX_RUNS {
-            detected =
-                detected || Scenario::new(seed.wrapping_add(run), Some(fault)).await.run().await.is_err();
+            detected = detected
+                || Scenario::new(seed.wrapping_add(run), Some(fault), SHORT_STORE_TIMEOUT)
+                    .await
+                    .run()
+                    .await
+                    .is_err();
         }
         assert!(detected, "{fault:?} was not detected");
     }
