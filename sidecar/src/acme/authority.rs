@@ -105,11 +105,23 @@ impl<'a> AcmeClient<'a> {
         AcmeError::from_request_error(&self.url, error, self.transport.last_response_metadata().retry_after)
     }
 
-    /// Returns the sidecar's account, registering it on the first order.
-    pub(super) async fn load_or_create_account(&self, storage: &AcmeStorage) -> Result<Account, AcmeError> {
+    /// Returns the sidecar's account, registering it on the first order. The stored account is replaced if its
+    /// ID is `unknown_id`, which the CA has rejected.
+    pub(super) async fn load_or_create_account(
+        &self,
+        storage: &AcmeStorage,
+        unknown_id: Option<&str>,
+    ) -> Result<Account, AcmeError> {
         let key = self.settings.account_key_file.as_deref().map(AccountKey::read).transpose()?;
-        let stored = storage.load_account::<StoredAccount>(&self.url);
-        let mut stored = match stored.filter(|stored| stored.has_valid_credentials_for(key.as_ref())) {
+        let load = || {
+            storage.load_account::<StoredAccount>(&self.url).filter(|stored| {
+                stored.has_valid_credentials_for(key.as_ref())
+                    && unknown_id.is_none_or(|id| stored.credentials["id"] != id)
+            })
+        };
+        // Concurrent orders must not each register an account.
+        let lock = storage.lock_account(&self.url).await?;
+        let stored = match load() {
             Some(stored) => stored,
             None => {
                 let created = self.create_account(key.as_ref()).await?;
@@ -118,15 +130,29 @@ impl<'a> AcmeClient<'a> {
                 created
             }
         };
+        drop(lock);
         let wrap_error = |error| self.to_acme_error(error);
         let credentials = stored.credentials().map_err(|error| wrap_error(error.into()))?;
-        let account = self.account_builder().from_credentials(credentials).await.map_err(wrap_error)?;
-        if stored.email != self.settings.email {
-            account.update_contacts(&as_strs(&self.contact_urls())).await.map_err(wrap_error)?;
+        self.account_builder().from_credentials(credentials).await.map_err(wrap_error)
+    }
+
+    /// Sends the configured email address to the CA, if the stored account has another.
+    pub(super) async fn update_contact(
+        &self,
+        account: &Account,
+        storage: &AcmeStorage,
+    ) -> Result<(), AcmeError> {
+        let _lock = storage.lock_account(&self.url).await?;
+        let is_outdated = |stored: &StoredAccount| {
+            stored.email != self.settings.email && stored.credentials["id"] == account.id()
+        };
+        if let Some(mut stored) = storage.load_account(&self.url).filter(is_outdated) {
+            let contacts = self.contact_urls();
+            account.update_contacts(&as_strs(&contacts)).await.map_err(|error| self.to_acme_error(error))?;
             stored.email.clone_from(&self.settings.email);
             storage.save_account(&self.url, &stored).await?;
         }
-        Ok(account)
+        Ok(())
     }
 
     /// Registers an account. If another sidecar has already registered `key`, the CA returns the existing

@@ -12,6 +12,8 @@ const BACKOFF_MULTIPLIER: i64 = 3;
 const MAX_BACKOFF_SECS: i64 = 12 * 3600;
 /// Upper bound on a CA's `Retry-After`, which may exceed the maximum backoff.
 const MAX_RETRY_AFTER_SECS: i64 = 7 * 24 * 3600;
+/// Number of failed variants of the settings that are remembered per CA.
+const MAX_FAILED_SETTINGS: usize = 8;
 
 /// Minimum time between two renewals for one host, even if the CA suggests renewing sooner. For short-lived
 /// certificates, a third of the lifetime is used if that is shorter.
@@ -48,6 +50,12 @@ struct CaOrderState {
     /// Error of the last failed order.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    /// End of the delay that the CA asked for with `Retry-After`. Other settings do not end that delay.
+    retry_after_end: i64,
+    /// Fingerprints of the settings that have been tried since the last certificate. There may be several,
+    /// because sidecars that share this history must not keep ending each other's backoff.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tried_settings: Vec<String>,
     /// When this CA last issued a certificate.
     issued: i64,
 }
@@ -78,7 +86,7 @@ impl From<StoredHistory> for OrderHistory {
                 failures,
                 next_order,
                 error: error.take(),
-                issued: 0,
+                ..CaOrderState::default()
             });
         }
         Self { issuer, authorities, renewal }
@@ -106,6 +114,38 @@ impl OrderHistory {
         now >= next || next - now > MAX_RETRY_AFTER_SECS
     }
 
+    /// Records the settings for the next order at this CA. If they differ from all that have failed, the
+    /// backoff ends. Failures that an older sidecar recorded are attributed to these settings.
+    pub(super) fn record_settings(&mut self, directory: &HttpUrl, fingerprint: &str) {
+        let orders = self.authorities.entry(directory.as_str().to_owned()).or_default();
+        if orders.tried_settings.iter().any(|tried| tried == fingerprint) {
+            return;
+        }
+        if !orders.tried_settings.is_empty() {
+            orders.failures = 0;
+            orders.next_order = orders.next_order.min(orders.retry_after_end);
+        }
+        if orders.tried_settings.len() == MAX_FAILED_SETTINGS {
+            orders.tried_settings.remove(0);
+        }
+        orders.tried_settings.push(fingerprint.to_owned());
+    }
+
+    /// Shortens each backoff to half of the certificate's remaining validity, so that there are several more
+    /// attempts before it expires. The last attempts keep a minimum distance, because CAs limit failures.
+    pub(super) fn limit_backoff_to_validity(&mut self, (not_before, not_after): (i64, i64), now: i64) {
+        let remaining = not_after.saturating_sub(now);
+        if remaining <= 0 {
+            return;
+        }
+        let min_delay = INITIAL_BACKOFF_SECS.min(not_after.saturating_sub(not_before) / 10);
+        let latest = now + (remaining / 2).max(min_delay).min(remaining);
+        let is_in_effect = |orders: &&mut CaOrderState| orders.next_order - now <= MAX_RETRY_AFTER_SECS;
+        for orders in self.authorities.values_mut().filter(is_in_effect) {
+            orders.next_order = orders.next_order.min(latest);
+        }
+    }
+
     /// Counts an order as failed before it starts, so that an order that crashes the sidecar is not repeated
     /// on every restart.
     pub(super) fn record_attempt(&mut self, directory: &HttpUrl, now: i64) {
@@ -125,6 +165,7 @@ impl OrderHistory {
         let orders = self.authorities.entry(directory.as_str().to_owned()).or_default();
         let requested_delay = retry_after.unwrap_or_default().clamp(0, MAX_RETRY_AFTER_SECS);
         orders.next_order = now + backoff_secs(orders.failures).max(requested_delay);
+        orders.retry_after_end = now + requested_delay;
         orders.error = Some(error);
     }
 
@@ -306,6 +347,59 @@ mod tests {
         );
         history.record_attempt(&ca(), 900);
         assert!(!history.is_backoff_over(&ca(), 900 + 53 * 60), "this should count as the fourth failure");
+    }
+
+    /// Returns the times, within `duration`, at which an order fails. Each sidecar has one of `fingerprints`.
+    fn failed_orders(fingerprints: &[&str], validity: (i64, i64), duration: i64) -> Vec<i64> {
+        let mut history = OrderHistory::default();
+        let mut orders = Vec::new();
+        for now in (0..duration).step_by(5) {
+            for fingerprint in fingerprints {
+                history.record_settings(&ca(), fingerprint);
+                history.limit_backoff_to_validity(validity, now);
+                if history.is_backoff_over(&ca(), now) {
+                    history.record_attempt(&ca(), now);
+                    history.record_failure(&ca(), "no".to_owned(), None, now);
+                    orders.push(now);
+                }
+            }
+        }
+        orders
+    }
+
+    #[test]
+    fn only_untried_settings_end_backoff() {
+        assert_eq!(failed_orders(&["a", "b"], (0, 0), 3600), [0, 0, 120, 480, 1560]);
+    }
+
+    #[test]
+    fn new_settings_honor_retry_after() {
+        let mut history = OrderHistory::default();
+        history.record_settings(&ca(), "a");
+        history.record_attempt(&ca(), 0);
+        history.record_failure(&ca(), "no".to_owned(), Some(3600), 0);
+        let mut history = round_trip(&history);
+        history.record_settings(&ca(), "b");
+        assert!(!history.is_backoff_over(&ca(), 3599) && history.is_backoff_over(&ca(), 3600));
+    }
+
+    #[test]
+    fn upgrade_keeps_backoff_until_settings_change() {
+        let stored = r#"{"authorities": {"https://ca.test/": {"failures": 3, "nextOrder": 900, "error": "no", "issued": 0}}}"#;
+        let mut history: OrderHistory = serde_json::from_str(stored).unwrap();
+        history.record_settings(&ca(), "a");
+        assert!(!history.is_backoff_over(&ca(), 1));
+        history.record_settings(&ca(), "b");
+        assert!(history.is_backoff_over(&ca(), 1));
+    }
+
+    #[test]
+    fn backoff_ends_before_certificate_expires() {
+        for (lifetime, expiry) in [(6 * DAY, 2 * DAY), (300, 100)] {
+            let orders = failed_orders(&["a"], (expiry - lifetime, expiry), expiry);
+            let last = orders.last().unwrap();
+            assert!(expiry - last <= 120.min(lifetime / 10) + 5 && orders.len() < 20, "{orders:?}");
+        }
     }
 
     #[test]

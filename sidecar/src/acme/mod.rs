@@ -2,13 +2,14 @@
 //! that the listeners watch.
 //!
 //! All state is stored in the state directory, so a restarted sidecar, or another sidecar on the same
-//! machine, can resume from it. The previous certificate is served until a new one is issued. Hosts are
-//! processed one at a time to limit the request rate to the CA.
+//! machine, can resume from it. The previous certificate is served until a new one is issued. Each host has
+//! its own task, so that a slow or failing order does not delay the others.
 
 mod account_key;
 mod authority;
 mod check;
 mod error;
+mod fingerprint;
 mod history;
 mod order;
 mod storage;
@@ -18,7 +19,7 @@ mod transport;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
     time::Duration,
 };
@@ -31,12 +32,13 @@ use crds::{
     units::{DnsName, HttpUrl},
 };
 use error::AcmeError;
+use fingerprint::fingerprint;
 use history::OrderHistory;
 use order::{CertificateOrder, ChallengeResponders};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use rustls::{client::verify_server_name, pki_types::ServerName, server::ParsedCertificate};
-use sidecar_core::config::RuntimeConfig;
+use sidecar_core::config::{RuntimeConfig, ValidatedListener};
 use sidecar_http_balancer::HttpChallenge;
 use sidecar_net::{
     clock::now,
@@ -49,12 +51,15 @@ use storage::{AcmeStorage, LockedHostState};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
-    time::{MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
+use tokio_util::task::AbortOnDropHandle;
 use transport::AcmeTransport;
 
 /// How often the stored certificate and history of each host are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum time between the starts of two orders or renewal queries, which limits the request rate to the CA.
+const CA_REQUEST_SPACING: Duration = Duration::from_millis(250);
 
 crds::metrics! {
     /// Metrics for ACME orders. Certificate expiry is not included, because it is already reported for every
@@ -79,13 +84,18 @@ struct ManagerState {
     /// Maps each host name whose certificate could not be obtained to the error message.
     problems_by_host: Mutex<BTreeMap<String, String>>,
     order_failures: Counter,
+    /// The earliest time at which the next order or renewal query may start.
+    next_ca_slot: Mutex<Instant>,
 }
 
 /// A host name that needs a certificate, with its ACME settings.
 #[derive(Debug, Clone, PartialEq)]
 struct ManagedHost {
     name: DnsName,
+    /// The settings without `hosts`, so that adding another host does not affect this one.
     settings: Arc<Acme>,
+    /// The addresses of the listeners that a CA may be able to reach.
+    public_addresses: Arc<[String]>,
 }
 
 impl CertificateManager {
@@ -109,6 +119,7 @@ impl CertificateManager {
             hosts,
             problems_by_host: problems,
             order_failures: failures,
+            next_ca_slot: Mutex::new(Instant::now()),
         }))
     }
 
@@ -117,12 +128,18 @@ impl CertificateManager {
     pub fn configure(&self, config: &RuntimeConfig) {
         let mut hosts = Vec::new();
         let mut files = HashSet::new();
-        for settings in config.acme() {
-            let settings = Arc::new(settings.clone());
-            for name in &settings.hosts {
-                if files.insert(settings.certificate_file(name)) {
-                    hosts.push(ManagedHost { name: name.clone(), settings: Arc::clone(&settings) });
-                }
+        let addresses = config.listeners().iter().map(ValidatedListener::socket_address);
+        let public =
+            addresses.filter(|address| address.ip().is_some_and(|address| !address.ip().is_loopback()));
+        let public_addresses: Arc<[String]> = public.map(|address| address.to_string()).collect();
+        for acme in config.acme() {
+            let settings = Arc::new(Acme { hosts: Vec::new(), ..acme.clone() });
+            for name in acme.hosts.iter().filter(|name| files.insert(settings.certificate_file(name))) {
+                hosts.push(ManagedHost {
+                    name: name.clone(),
+                    settings: Arc::clone(&settings),
+                    public_addresses: Arc::clone(&public_addresses),
+                });
             }
         }
         self.lock_problems().retain(|name, _| hosts.iter().any(|host| host.name.as_str() == *name));
@@ -147,36 +164,71 @@ impl CertificateManager {
         let shared = Arc::clone(&self.0);
         tokio::join!(
             watched_file::poll_forever(move || shared.reload_shared_account_key()),
-            self.run_renewal_loop()
+            self.supervise_hosts()
         );
     }
 
-    async fn run_renewal_loop(self) {
+    /// Keeps one task running for each host name. A change of settings restarts the task, which cancels its
+    /// order.
+    async fn supervise_hosts(self) {
         let mut changes = self.0.hosts.subscribe();
+        let mut tasks: HashMap<String, (Vec<ManagedHost>, AbortOnDropHandle<()>)> = HashMap::new();
+        loop {
+            // Reload the shared account key right away. A sidecar on another machine may place an order with
+            // that key at any time, and the CA may send the challenge to this sidecar.
+            let hosts = changes.borrow_and_update().clone();
+            let shared = Arc::clone(&self.0);
+            let _ = spawn_blocking(move || shared.reload_shared_account_key()).await;
+            // A name can be in several state directories. Its orders take turns, because it can only have one
+            // TLS-ALPN-01 challenge at a time.
+            let mut by_name: HashMap<String, Vec<ManagedHost>> = HashMap::new();
+            for host in hosts {
+                let name = host.name.as_str().trim_end_matches('.').to_ascii_lowercase();
+                by_name.entry(name).or_default().push(host);
+            }
+            let outdated: Vec<_> =
+                tasks.extract_if(|name, (hosts, _)| by_name.get(name) != Some(hosts)).collect();
+            for (_, (_, task)) in outdated {
+                // Wait for the task to release its locks.
+                task.abort();
+                let _ = task.await;
+            }
+            for (name, hosts) in by_name {
+                tasks.entry(name).or_insert_with(|| {
+                    let task = tokio::spawn(self.clone().keep_renewed(hosts.clone()));
+                    (hosts, AbortOnDropHandle::new(task))
+                });
+            }
+            // `changed()` cannot fail, because `self` owns the channel's sender.
+            let _ = changes.changed().await;
+        }
+    }
+
+    async fn keep_renewed(self, hosts: Vec<ManagedHost>) {
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            tokio::select! {
-                _ = ticks.tick() => {}
-                // `changed()` cannot fail, because `self` owns the channel's sender.
-                _ = changes.changed() => {}
-            }
-            // Reload the shared account key right away. A sidecar on another machine may place an order with
-            // that key at any time, and the CA may send the challenge to this sidecar.
-            let shared = Arc::clone(&self.0);
-            let _ = spawn_blocking(move || shared.reload_shared_account_key()).await;
-            let hosts = changes.borrow_and_update().clone();
-            for host in hosts {
+            ticks.tick().await;
+            for host in &hosts {
                 let problem =
-                    self.ensure_certificate(&host).await.unwrap_or_else(|error| Some(error.to_string()));
-                // The configuration changed during the order and may no longer contain this host, so discard
-                // the result.
-                if changes.has_changed().unwrap_or_default() {
-                    break;
+                    self.ensure_certificate(host).await.unwrap_or_else(|error| Some(error.to_string()));
+                // The host may have just been removed from the configuration.
+                if self.0.hosts.borrow().contains(host) {
+                    self.record_host_problem(host.name.as_str(), problem);
                 }
-                self.record_host_problem(host.name.as_str(), problem);
             }
         }
+    }
+
+    /// Waits until this host may contact the CA.
+    async fn wait_for_ca_slot(&self) {
+        let slot = {
+            let mut next = self.0.next_ca_slot.lock();
+            let slot = Instant::now().max(*next);
+            *next = slot + CA_REQUEST_SPACING;
+            slot
+        };
+        sleep_until(slot).await;
     }
 
     /// Orders a certificate if one is due. Returns the reason if none could be obtained.
@@ -195,6 +247,15 @@ impl CertificateManager {
                 .last_error_and_retry_time(directories())
                 .map(|(error, next)| storage.append_retry_hints(&error, next, has_other_issuer))
         };
+        let validity = certificate.as_ref().map(|certificate| certificate.validity);
+        if failure(&history).is_some() {
+            let stored = history.clone();
+            record_settings(host, &mut history).await;
+            validity.into_iter().for_each(|validity| history.limit_backoff_to_validity(validity, now()));
+            if history != stored {
+                storage.save_history(&history).await?;
+            }
+        }
         let allowed: Vec<_> = directories().filter(|url| history.is_backoff_over(url, now())).collect();
         if allowed.is_empty() {
             return Ok(failure(&history));
@@ -227,6 +288,7 @@ impl CertificateManager {
             history.record_renewal_info(None, None, now());
             storage.save_history(history).await?;
             let query = async {
+                self.wait_for_ca_slot().await;
                 let client =
                     AcmeClient::connect(issuer, self.build_transport(&host.settings)?, &host.settings)
                         .await?;
@@ -257,7 +319,9 @@ impl CertificateManager {
     ) -> Result<bool, AcmeError> {
         let mut failed = Vec::new();
         let mut issued = None;
+        record_settings(host, history).await;
         for url in directories {
+            self.wait_for_ca_slot().await;
             let replaced = previous.filter(|_| history.is_current_issuer(url));
             // Save the attempt before ordering. If the directory is not writable, this fails before the CA
             // issues a certificate that could not be stored.
@@ -283,7 +347,12 @@ impl CertificateManager {
         }
         match issued {
             Some((url, validity)) => history.record_success(url, validity, now),
-            None => drop(self.0.order_failures.inc()),
+            None => {
+                self.0.order_failures.inc();
+                previous
+                    .into_iter()
+                    .for_each(|previous| history.limit_backoff_to_validity(previous.validity, now));
+            }
         }
         storage.save_history(history).await?;
         Ok(issued.is_some())
@@ -293,7 +362,7 @@ impl CertificateManager {
     async fn order_from_ca(
         &self,
         url: &HttpUrl,
-        ManagedHost { name, settings }: &ManagedHost,
+        ManagedHost { name, settings, .. }: &ManagedHost,
         replaced: Option<&IssuedCertificate>,
         storage: &AcmeStorage,
     ) -> Result<(i64, i64), AcmeError> {
@@ -358,6 +427,15 @@ impl ManagerState {
         if has_no_key_file || key.is_some() {
             self.challenges.http.set_shared_thumbprint(key.map(|key| key.thumbprint()));
         }
+    }
+}
+
+/// Records the host's current settings for each of its CAs, which ends a backoff if they are new.
+async fn record_settings(host: &ManagedHost, history: &mut OrderHistory) {
+    let ManagedHost { settings, public_addresses, .. } = host.clone();
+    // A join error means that the runtime is shutting down.
+    if let Ok(current) = spawn_blocking(move || fingerprint(&settings, &public_addresses)).await {
+        host.settings.directories().for_each(|url| history.record_settings(&url, &current));
     }
 }
 

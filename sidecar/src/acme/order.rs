@@ -41,10 +41,18 @@ pub(super) struct ChallengeResponders {
     pub(super) alpn: AlpnChallenge,
 }
 
-impl ChallengeResponders {
-    fn clear(&self) {
-        self.http.clear();
-        self.alpn.clear();
+/// A challenge response that the listeners serve until this value is dropped.
+enum PublishedChallenge<'a> {
+    Http(&'a HttpChallenge, String),
+    Alpn(&'a AlpnChallenge, &'a str),
+}
+
+impl Drop for PublishedChallenge<'_> {
+    fn drop(&mut self) {
+        match self {
+            Self::Http(responder, token) => responder.remove(token),
+            Self::Alpn(responder, host) => responder.remove(host),
+        }
     }
 }
 
@@ -64,12 +72,23 @@ impl CertificateOrder<'_> {
         let url = &self.client.url;
         let outcome = async {
             let mut attempts = 1;
+            let mut account_id = None;
+            let mut unknown_account_id = None;
             loop {
-                match self.attempt_order().await {
+                let attempt = async {
+                    let account = self
+                        .client
+                        .load_or_create_account(self.storage, unknown_account_id.as_deref())
+                        .await?;
+                    account_id = Some(account.id().to_owned());
+                    self.client.update_contact(&account, self.storage).await?;
+                    self.attempt_order(&account).await
+                };
+                match attempt.await {
                     Err(error)
                         if attempts < MAX_ORDER_ATTEMPTS && error.has_error_type("accountDoesNotExist") =>
                     {
-                        self.storage.remove_account(url);
+                        unknown_account_id.clone_from(&account_id);
                     }
                     Err(error) if attempts < MAX_ORDER_ATTEMPTS && error.has_error_type("badNonce") => {}
                     result => return result,
@@ -78,14 +97,12 @@ impl CertificateOrder<'_> {
             }
         };
         let outcome = timeout(ORDER_TIMEOUT, outcome).await;
-        self.challenges.clear();
         outcome.unwrap_or_else(|_| Err(AcmeError::TimedOut { url: url.clone(), limit: ORDER_TIMEOUT }))
     }
 
-    async fn attempt_order(&self) -> Result<String, AcmeError> {
-        let account = self.client.load_or_create_account(self.storage).await?;
+    async fn attempt_order(&self, account: &Account) -> Result<String, AcmeError> {
         let name = self.host.as_str().trim_end_matches('.').to_ascii_lowercase();
-        let mut order = self.create_order(&account, &name).await?;
+        let mut order = self.create_order(account, &name).await?;
         self.authorize(&mut order, &name).await?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?;
         let mut request = CertificateParams::new([name]).map_err(certificate_error)?;
@@ -129,6 +146,7 @@ impl CertificateOrder<'_> {
         let wrap_error = |error| self.client.to_acme_error(error);
         let mut authorizations = order.authorizations();
         let mut set_ready_result = Ok(());
+        let mut published = Vec::new();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(wrap_error)?;
             if authorization.status == AuthorizationStatus::Valid {
@@ -138,14 +156,17 @@ impl CertificateOrder<'_> {
             let mut offered =
                 offered.ok_or_else(|| AcmeError::ChallengeNotOffered { url: url.clone(), challenge })?;
             let key_authorization = offered.key_authorization();
-            match challenge {
+            let ChallengeResponders { http, alpn } = self.challenges;
+            published.push(match challenge {
                 AcmeChallenge::Http01 => {
-                    self.challenges.http.publish(&offered.token, key_authorization.as_str())
+                    http.publish(&offered.token, key_authorization.as_str());
+                    PublishedChallenge::Http(http, offered.token.clone())
                 }
                 AcmeChallenge::TlsAlpn01 => {
-                    self.challenges.alpn.publish(name, key_authorization.digest().as_ref())?
+                    alpn.publish(name, key_authorization.digest().as_ref())?;
+                    PublishedChallenge::Alpn(alpn, name)
                 }
-            }
+            });
             // The CA may validate the challenge before it answers this request, so the result can already be
             // a validation error.
             set_ready_result = set_ready_result.and(offered.set_ready().await);

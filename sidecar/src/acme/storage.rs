@@ -2,10 +2,11 @@
 //! Sidecars on the same machine may share the directory.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
+    fs::{DirBuilder, File, OpenOptions, TryLockError},
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use crds::{
@@ -18,7 +19,7 @@ use sidecar_net::{
     tls::IssuedCertificate,
     watched_file::{read_limited, sha256_digest},
 };
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{error::AcmeError, history::OrderHistory};
 
@@ -27,6 +28,8 @@ const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 /// Maximum size of a state file. A chain of three certificates and its key take about 5 KiB.
 const MAX_STATE_FILE_BYTES: u64 = 256 * 1024;
+/// How often a locked account is checked for release.
+const ACCOUNT_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct AcmeStorage {
@@ -34,13 +37,13 @@ pub(super) struct AcmeStorage {
     certificate_path: PathBuf,
 }
 
-/// The stored state of one host, together with a lock on the state directory. The lock keeps other sidecars
-/// from ordering certificates until this value is dropped.
+/// The stored state of one host, together with its locks. They keep other sidecars from ordering a
+/// certificate for this host until this value is dropped.
 pub(super) struct LockedHostState {
     /// The host's stored certificate, or `None` if it is missing or unusable.
     pub(super) certificate: Option<IssuedCertificate>,
     pub(super) history: OrderHistory,
-    pub(super) lock: File,
+    pub(super) lock: [File; 2],
 }
 
 impl AcmeStorage {
@@ -51,12 +54,12 @@ impl AcmeStorage {
         }
     }
 
-    /// Creates the directory if needed, locks it and loads the host's state. Returns `None` if another
+    /// Creates the directory if needed, locks the host and loads its state. Returns `None` if another
     /// sidecar holds the lock.
     pub(super) async fn lock_and_load(&self) -> Result<Option<LockedHostState>, AcmeError> {
         let storage = self.clone();
         let open = move || {
-            let lock = storage.try_lock_directory()?;
+            let lock = storage.try_lock_host()?;
             Ok(lock.map(|lock| LockedHostState {
                 certificate: storage.load_certificate(),
                 history: load_json(&storage.history_file()).unwrap_or_default(),
@@ -68,17 +71,25 @@ impl AcmeStorage {
         spawn_blocking(open).await.unwrap_or(Ok(None))
     }
 
-    fn try_lock_directory(&self) -> Result<Option<File>, AcmeError> {
-        let path = self.directory.join("lock");
-        let locked = make_directory(&self.directory).and_then(|()| {
-            let file = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(&path)?;
-            match file.try_lock() {
-                Ok(()) => Ok(Some(file)),
-                Err(TryLockError::WouldBlock) => Ok(None),
-                Err(TryLockError::Error(error)) => Err(error),
+    /// Takes an exclusive lock on the host, and a shared lock on the directory. The latter excludes older
+    /// sidecars, which lock the whole directory.
+    fn try_lock_host(&self) -> Result<Option<[File; 2]>, AcmeError> {
+        let Some(directory) = try_lock(&self.directory.join("lock"), File::try_lock_shared)? else {
+            return Ok(None);
+        };
+        let host = try_lock(&self.certificate_path.with_extension("lock"), File::try_lock)?;
+        Ok(host.map(|host| [directory, host]))
+    }
+
+    /// Waits for an exclusive lock on the account at a CA. The caller's order timeout limits the wait.
+    pub(super) async fn lock_account(&self, directory: &HttpUrl) -> Result<File, AcmeError> {
+        let path = self.account_file(directory).with_extension("lock");
+        loop {
+            match try_lock(&path, File::try_lock)? {
+                Some(lock) => return Ok(lock),
+                None => sleep(ACCOUNT_LOCK_POLL_INTERVAL).await,
             }
-        });
-        locked.map_err(storage_error(&path))
+        }
     }
 
     fn load_certificate(&self) -> Option<IssuedCertificate> {
@@ -130,14 +141,6 @@ impl AcmeStorage {
         save_json(self.account_file(directory), account).await
     }
 
-    /// Deletes an account that the CA no longer recognizes.
-    pub(super) fn remove_account(&self, directory: &HttpUrl) {
-        let path = self.account_file(directory);
-        if let Err(error) = fs::remove_file(&path) {
-            tracing::warn!(%error, path = %path.display(), "failed to remove an account that the CA no longer recognizes");
-        }
-    }
-
     /// Returns the path of the account file. Its name contains the CA's host name for readability, and a hash
     /// that distinguishes ACME directories on the same host.
     fn account_file(&self, directory: &HttpUrl) -> PathBuf {
@@ -145,6 +148,20 @@ impl AcmeStorage {
         let host = directory.host().replace(':', "-");
         self.directory.join("accounts").join(format!("{host}-{hash}.json"))
     }
+}
+
+/// Opens a lock file and applies `lock` to it. Returns `None` if the lock is held elsewhere.
+fn try_lock(path: &Path, lock: fn(&File) -> Result<(), TryLockError>) -> Result<Option<File>, AcmeError> {
+    let locked = path.parent().map_or(Ok(()), make_directory).and_then(|()| {
+        // On NFS, a shared lock needs read access and an exclusive lock needs write access.
+        let file = OpenOptions::new().create(true).read(true).append(true).mode(FILE_MODE).open(path)?;
+        match lock(&file) {
+            Ok(()) => Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    });
+    locked.map_err(storage_error(path))
 }
 
 fn load_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
@@ -176,7 +193,7 @@ fn storage_error(path: &Path) -> impl FnOnce(io::Error) -> AcmeError + use<> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
+    use std::{fs, os::unix::fs::PermissionsExt};
 
     use serde_json::json;
 
@@ -205,8 +222,6 @@ mod tests {
         for path in [storage.account_file(&url), storage.history_file(), storage.certificate_path.clone()] {
             assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, FILE_MODE);
         }
-        storage.remove_account(&url);
-        assert_eq!(storage.load_account::<String>(&url), None);
     }
 
     #[test]
@@ -230,6 +245,18 @@ mod tests {
         assert!(held.is_some() && other.lock_and_load().await.unwrap().is_none());
         drop(held);
         assert!(other.lock_and_load().await.unwrap().is_some());
+    }
+
+    #[tokio::test]
+    async fn older_sidecars_take_turns_with_newer() {
+        let directory = tempfile::tempdir().unwrap();
+        let storage = storage(directory.path());
+        let lock_directory = || try_lock(&directory.path().join("lock"), File::try_lock).unwrap();
+        let held = lock_directory();
+        assert!(held.is_some() && storage.lock_and_load().await.unwrap().is_none());
+        drop(held);
+        let held = storage.lock_and_load().await.unwrap();
+        assert!(held.is_some() && lock_directory().is_none());
     }
 
     #[tokio::test]

@@ -46,6 +46,8 @@ struct FakeCaState {
     requires_challenge: bool,
     /// Debug output of the HTTP-01 responder at validation time.
     observed_challenge: String,
+    /// Orders for this name never get a response.
+    stalled_name: Option<&'static str>,
     /// Fails the next request for this path with the given status and ACME error type.
     injected_error: Option<(&'static str, u16, &'static str)>,
 }
@@ -57,6 +59,12 @@ impl FakeCa {
     ) -> Result<Response<Full<Bytes>>, Infallible> {
         let path = request.uri().path().to_owned();
         let body = request.into_body().collect().await.unwrap().to_bytes();
+        let stalled_name = self.state.lock().stalled_name;
+        if path == "/order"
+            && stalled_name.is_some_and(|name| payload(&body)["identifiers"][0]["value"] == name)
+        {
+            std::future::pending::<()>().await;
+        }
         let response =
             Response::builder().header("Replay-Nonce", "bm9uY2U").header("Content-Type", "application/json");
         let mut state = self.state.lock();
@@ -185,7 +193,8 @@ impl AcmeFixture {
             "hosts": ["a.test"], "stateDirectory": directory.path(), "directory": format!("{}/directory", authority.url), "caFile": ca,
         });
         let settings: Arc<Acme> = Arc::new(serde_json::from_value(settings).unwrap());
-        let host = ManagedHost { name: "a.test".parse().unwrap(), settings };
+        let host =
+            ManagedHost { name: "a.test".parse().unwrap(), settings, public_addresses: Arc::default() };
         Self { ca: authority, manager: manager(http), host, _directory: directory }
     }
 
@@ -275,6 +284,36 @@ async fn failed_order_keeps_certificate_during_backoff() {
         "the account should be reused"
     );
     assert_ne!(fs::read_to_string(fixture.certificate_path()).unwrap(), previous);
+}
+
+#[tokio::test]
+async fn stalled_order_does_not_delay_other_hosts() {
+    let fixture = AcmeFixture::start().await;
+    fixture.update_ca(|state| state.stalled_name = Some("gone.test"));
+    let stalled = ManagedHost { name: "gone.test".parse().unwrap(), ..fixture.host.clone() };
+    fixture.manager.0.hosts.send_replace(vec![stalled, fixture.host.clone()]);
+    let _manager = AbortOnDropHandle::new(tokio::spawn(fixture.manager.clone().run()));
+    testkit::wait_until("the certificate", || fixture.certificate_path().exists()).await;
+    assert_eq!(fixture.manager.problems(), [""; 0], "the stalled order should still be waiting");
+    assert_eq!(fixture.account_and_order_counts(), [1, 1]);
+}
+
+#[tokio::test]
+async fn corrected_settings_end_backoff() {
+    let fixture = AcmeFixture::start().await;
+    let key = tempfile::NamedTempFile::new().unwrap();
+    let account_key_file = key.path().to_str().map(str::to_owned);
+    let settings = Arc::new(Acme { account_key_file, ..Acme::clone(&fixture.host.settings) });
+    let host = ManagedHost { settings, ..fixture.host.clone() };
+    for _ in 0..2 {
+        assert!(fixture.ensure_certificate_for(&host).await.unwrap().contains("does not contain a PEM"));
+    }
+    assert_eq!(fixture.ca.state.lock().directory_requests, 1, "the same settings should wait");
+    fs::write(key.path(), KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    assert_eq!(
+        (fixture.ensure_certificate_for(&host).await, fixture.account_and_order_counts()),
+        (None, [1, 1])
+    );
 }
 
 #[tokio::test]
@@ -386,7 +425,11 @@ async fn reloads_shared_account_key() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let settings = json!({"hosts": ["a.test"], "stateDirectory": "/nowhere", "accountKeyFile": file.path()});
     let settings: Arc<Acme> = Arc::new(serde_json::from_value(settings).unwrap());
-    manager.0.hosts.send_replace(vec![ManagedHost { name: "a.test".parse().unwrap(), settings }]);
+    manager.0.hosts.send_replace(vec![ManagedHost {
+        name: "a.test".parse().unwrap(),
+        settings,
+        public_addresses: Arc::default(),
+    }]);
     for _ in 0..2 {
         fs::write(file.path(), KeyPair::generate().unwrap().serialize_pem()).unwrap();
         let thumbprint = AccountKey::read(file.path().to_str().unwrap()).unwrap().thumbprint();

@@ -1,9 +1,10 @@
 //! Answers ACME HTTP-01 challenges (RFC 8555, 8.3). The CA cannot authenticate and must not be redirected by
 //! a route, so this filter runs first.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 
 use super::{FilterAction, FilterContext, FilterResponse};
 use crate::{message::Method, reply::LocalReply};
@@ -17,30 +18,23 @@ pub struct HttpChallenge(Arc<ChallengeState>);
 
 #[derive(Debug, Default)]
 struct ChallengeState {
-    /// The challenge of the ACME certificate order that is in progress.
-    current: ArcSwapOption<KeyAuthorization>,
+    /// Maps the token of each order in progress to its key authorization. Only requests for a challenge path
+    /// take the lock.
+    pending: Mutex<HashMap<String, String>>,
     /// Key thumbprint of an ACME account that other sidecars share. With it, this sidecar can answer their
     /// challenges without knowing the tokens in advance.
     thumbprint: ArcSwapOption<String>,
 }
 
-#[derive(Debug)]
-struct KeyAuthorization {
-    token: String,
-    value: String,
-}
-
 impl HttpChallenge {
     /// Starts answering `token` with the key authorization `value`.
     pub fn publish(&self, token: &str, value: &str) {
-        self.0
-            .current
-            .store(Some(Arc::new(KeyAuthorization { token: token.to_owned(), value: value.to_owned() })));
+        self.0.pending.lock().insert(token.to_owned(), value.to_owned());
     }
 
-    /// Removes the challenge once its order has finished.
-    pub fn clear(&self) {
-        self.0.current.store(None);
+    /// Removes a challenge once its order has finished.
+    pub fn remove(&self, token: &str) {
+        self.0.pending.lock().remove(token);
     }
 
     /// Sets the key thumbprint of an ACME account that is shared with other sidecars, so that this sidecar
@@ -55,11 +49,7 @@ impl HttpChallenge {
         if !matches!(method, Method::Get | Method::Head) {
             return None;
         }
-        let current = self.0.current.load();
-        let local = current
-            .as_ref()
-            .filter(|current| current.token.as_bytes() == token)
-            .map(|current| current.value.clone());
+        let local = self.0.pending.lock().get(str::from_utf8(token).ok()?).cloned();
         local.or_else(|| Some(format!("{}.{}", validate_token(token)?, self.0.thumbprint.load().as_ref()?)))
     }
 }
@@ -93,7 +83,9 @@ mod tests {
             assert_eq!(response_for(path), None, "{path}");
         }
         assert_eq!(challenge.key_authorization(Method::Other, b"/.well-known/acme-challenge/abc"), None);
-        challenge.clear();
+        challenge.publish("other", "other.thumbprint");
+        challenge.remove("abc");
+        assert!(response_for("/.well-known/acme-challenge/other").is_some());
         assert_eq!(response_for("/.well-known/acme-challenge/abc"), None);
     }
 

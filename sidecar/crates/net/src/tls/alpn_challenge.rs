@@ -1,9 +1,9 @@
 //! The ACME TLS-ALPN-01 challenge (RFC 8737). The CA connects with a dedicated ALPN protocol and receives a
 //! certificate that only proves control of the host name. No request follows.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
-use arc_swap::ArcSwapOption;
+use arc_swap::ArcSwap;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::{
     ServerConfig,
@@ -17,16 +17,10 @@ use crate::problem::{Problem, certificate_error, tls_error};
 
 const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
 
-/// The pending ACME TLS-ALPN-01 challenge, if any. Every TLS listener answers it. Clones share the same
-/// state.
+/// The pending ACME TLS-ALPN-01 challenges, by host name in lowercase. Every TLS listener answers them. Clones
+/// share the same state.
 #[derive(Debug, Clone, Default)]
-pub struct AlpnChallenge(Arc<ArcSwapOption<ChallengeResponse>>);
-
-#[derive(Debug)]
-struct ChallengeResponse {
-    host: String,
-    config: Arc<ServerConfig>,
-}
+pub struct AlpnChallenge(Arc<ArcSwap<HashMap<String, Arc<ServerConfig>>>>);
 
 impl AlpnChallenge {
     /// Starts answering the challenge for `host` with the digest of the key authorization.
@@ -46,25 +40,33 @@ impl AlpnChallenge {
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         config.alpn_protocols = vec![ACME_TLS_ALPN.to_vec()];
-        self.0.store(Some(Arc::new(ChallengeResponse { host: host.to_owned(), config: Arc::new(config) })));
+        let config = Arc::new(config);
+        self.0.rcu(|pending| {
+            let mut pending = HashMap::clone(pending);
+            pending.insert(host.to_ascii_lowercase(), Arc::clone(&config));
+            pending
+        });
         Ok(())
     }
 
-    /// Stops answering the challenge.
-    pub fn clear(&self) {
-        self.0.store(None);
+    /// Stops answering the challenge for `host`.
+    pub fn remove(&self, host: &str) {
+        self.0.rcu(|pending| {
+            let mut pending = HashMap::clone(pending);
+            pending.remove(&host.to_ascii_lowercase());
+            pending
+        });
     }
 
     pub(super) fn is_active(&self) -> bool {
-        self.0.load().is_some()
+        !self.0.load().is_empty()
     }
 
-    /// Returns the challenge configuration if the ClientHello is a validation request for the pending host.
+    /// Returns the challenge configuration if the ClientHello is a validation request for a pending host.
     pub(super) fn config_for(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         let is_challenge =
             hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME_TLS_ALPN));
-        let response = self.0.load_full().filter(|_| is_challenge)?;
-        let host_matches = hello.server_name().is_some_and(|name| name.eq_ignore_ascii_case(&response.host));
-        host_matches.then(|| Arc::clone(&response.config))
+        let host = hello.server_name().filter(|_| is_challenge)?;
+        self.0.load().get(&host.to_ascii_lowercase()).cloned()
     }
 }
