@@ -42,6 +42,10 @@ enum ConfAction {
         /// Key to write, such as /services/orderService
         key: String,
 
+        /// Delete the key after this time, such as 30s, unless it is written again
+        #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+        ttl: Option<crds::units::Duration>,
+
         #[command(flatten)]
         store_address: StoreAddressArgs,
     },
@@ -70,6 +74,14 @@ enum ConfAction {
         #[command(flatten)]
         store_address: StoreAddressArgs,
     },
+    /// Print the seconds until a key expires, or "none" if it has no TTL
+    Ttl {
+        /// Key to inspect, such as /members/web-0
+        key: String,
+
+        #[command(flatten)]
+        store_address: StoreAddressArgs,
+    },
     /// Delete a key
     Delete {
         /// Key to delete, such as /services/orderService
@@ -85,6 +97,8 @@ pub(super) const EXAMPLES: &str = "Examples:
   sidecar conf get -o orderService.json /services/orderService
   sidecar conf get -o orderService.json --watch /services/orderService
   echo '{}' | sidecar conf put -i - /services/orderService
+  echo 10.0.0.7:8080 | sidecar conf put --ttl 30s /members/web-0
+  sidecar conf ttl /members/web-0
   sidecar conf list /services/
   sidecar conf delete /services/orderService
 
@@ -132,9 +146,9 @@ impl ConfArgs {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(ConfError::RuntimeStart)?.block_on(async {
             match self.action {
-                ConfAction::Put { input, key, store_address } => {
+                ConfAction::Put { input, key, ttl, store_address } => {
                     let value = read_input(&input)?;
-                    Ok(StoreClient::new(store_address.address).put(&key, value).await?)
+                    Ok(StoreClient::new(store_address.address).put(&key, value, ttl).await?)
                 }
                 ConfAction::Get { output, key, watch: false, store_address } => {
                     match StoreClient::new(store_address.address).get(&key, None).await? {
@@ -144,6 +158,12 @@ impl ConfArgs {
                 }
                 ConfAction::List { prefix, store_address } => {
                     list(&StoreClient::new(store_address.address), &prefix).await
+                }
+                ConfAction::Ttl { key, store_address } => {
+                    let listed = StoreClient::new(store_address.address).find_key(&key).await?;
+                    let ttl = listed.ok_or(ConfError::KeyNotFound(key))?.ttl;
+                    let line = ttl.map_or_else(|| "none\n".to_owned(), |seconds| format!("{seconds}\n"));
+                    write_output(Path::new(STDIO_PATH), line.as_bytes())
                 }
                 ConfAction::Delete { key, store_address } => {
                     match StoreClient::new(store_address.address).delete(&key).await? {
@@ -164,6 +184,13 @@ impl ConfArgs {
             }
         })
     }
+}
+
+/// Parses a TTL in the store's format, or a whole number of seconds.
+fn parse_ttl(text: &str) -> Result<crds::units::Duration, &'static str> {
+    let seconds = text.parse::<u32>().ok().map(|seconds| crds::units::Duration::from_secs(seconds.into()));
+    let ttl = seconds.or_else(|| text.parse().ok()).filter(|ttl| ttl.as_std() >= Duration::from_secs(1));
+    ttl.ok_or("expected a duration of at least 1s, such as 30s or 1h30m, or 30 for seconds")
 }
 
 async fn list(store: &StoreClient, prefix: &str) -> Result<(), ConfError> {

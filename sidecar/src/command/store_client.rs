@@ -77,6 +77,8 @@ pub(super) struct KeyPage {
 #[derive(Debug, Deserialize)]
 pub(super) struct ListedKey {
     pub(super) key: String,
+    /// Seconds until the key expires.
+    pub(super) ttl: Option<u64>,
 }
 
 pub(super) struct StoreClient(StoreEndpoint);
@@ -92,11 +94,17 @@ impl StoreClient {
         Self(address)
     }
 
-    pub(super) async fn put(&self, key: &str, value: Vec<u8>) -> Result<(), StoreClientError> {
+    pub(super) async fn put(
+        &self,
+        key: &str,
+        value: Vec<u8>,
+        ttl: Option<crds::units::Duration>,
+    ) -> Result<(), StoreClientError> {
+        let ttl = ttl.map(|ttl| format!("&ttl={ttl}")).unwrap_or_default();
         // `Content-Length` is required even for an empty value.
         let request = Request::builder()
             .method(Method::PUT)
-            .uri(format!("/map?k={}", percent_encode(key)))
+            .uri(format!("/map?k={}{ttl}", percent_encode(key)))
             .header(header::CONTENT_LENGTH, value.len());
         let response = self.send(request, value.into(), REQUEST_TIMEOUT).await?;
         if response.status.is_success() { Ok(()) } else { Err(response.to_error()) }
@@ -154,6 +162,14 @@ impl StoreClient {
                 .fetch_json(&format!("/keys?limit={KEYS_PER_PAGE}&prefix={}{after}", percent_encode(prefix)))
                 .await?,
         )
+    }
+
+    /// Returns the listing of one key, or `None` if it does not exist.
+    pub(super) async fn find_key(&self, key: &str) -> Result<Option<ListedKey>, StoreClientError> {
+        // A key sorts before all longer keys that start with it.
+        let page: KeyPage =
+            self.parse(&self.fetch_json(&format!("/keys?limit=1&prefix={}", percent_encode(key))).await?)?;
+        Ok(page.keys.into_iter().find(|listed| listed.key == key))
     }
 
     /// Sends a GET request for `target` and returns the raw JSON body.

@@ -211,6 +211,11 @@ impl Node {
         self.versioned_value(self.store.find_value(key)?)
     }
 
+    /// Returns the time until the value of `key` expires, or `None` if there is no value with a TTL.
+    pub fn remaining_ttl(&self, now: Now, key: &[u8]) -> Option<Duration> {
+        self.expiry.lease(self.store.find_value(key)?)?.to_ttl(now).remaining
+    }
+
     /// Writes a value. Concurrent writes are resolved by last-writer-wins: every node keeps the one with the
     /// higher timestamp.
     pub fn put(

@@ -34,6 +34,9 @@ struct KeyJson<'a> {
     key: Cow<'a, str>,
     size: usize,
     version: String,
+    /// Seconds until the key expires, rounded up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -67,15 +70,14 @@ pub(super) fn handle_keys(api: &ApiServer, target: RequestTarget<'_>, reply: &mu
             return reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
         }
     }
-    let page = api.local_store.node().list_keys(
-        prefix.as_bytes(),
-        after.as_ref().map(|after| after.as_bytes()),
-        limit,
-    );
+    let node = api.local_store.node();
+    let now = api.local_store.now();
+    let page = node.list_keys(prefix.as_bytes(), after.as_ref().map(|after| after.as_bytes()), limit);
     let keys = page.keys.iter().map(|key| KeyJson {
         key: String::from_utf8_lossy(&key.key),
         size: key.size,
         version: key.version.to_string(),
+        ttl: node.remaining_ttl(now, &key.key).map(|ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)),
     });
     let next = page.next_cursor.as_deref().map(String::from_utf8_lossy);
     write_json(&KeysResponse { keys: keys.collect(), next }, reply);

@@ -44,6 +44,21 @@ async fn conf_lists_and_deletes_keys() {
 }
 
 #[tokio::test]
+async fn conf_writes_and_reads_ttl() {
+    let store = TestStore::start();
+    let address = store.address.to_string();
+    let conf =
+        async |arguments: &[&str]| run_cli(&[&["conf"], arguments, &["--address", &address]].concat()).await;
+    assert_eq!(conf(&["put", "--ttl", "1h", "/members/a"]).await.0, Some(0));
+    let seconds: u64 = conf(&["ttl", "/members/a"]).await.1.trim().parse().unwrap();
+    assert!((3000..=3600).contains(&seconds), "{seconds}");
+    assert_eq!(conf(&["ttl", "/members/"]).await.0, Some(3), "a prefix is not a key");
+    assert_eq!(conf(&["put", "/members/a"]).await.0, Some(0));
+    assert_eq!(conf(&["ttl", "/members/a"]).await.1, "none\n");
+    assert_eq!(conf(&["put", "--ttl", "500ms", "/members/a"]).await.0, Some(2));
+}
+
+#[tokio::test]
 async fn missing_file_error_names_its_flag() {
     for (flags, expected) in [
         (&["--shared-key", "none.key"][..], "--shared-key: "),
