@@ -95,6 +95,14 @@ pub enum FileSource<'a> {
     Template(&'a FileTemplate<TemplateValueFile>),
 }
 
+/// The source of a template variable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TemplateValueSource<'a> {
+    Key(&'a str),
+    Prefix(&'a str),
+    File(&'a str),
+}
+
 /// How the application is notified of a changed file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReloadAction<'a> {
@@ -122,10 +130,11 @@ impl FileItem {
 
 impl TemplateValue<TemplateValueFile> {
     /// Returns the source of this value, or `None` unless exactly one is set.
-    pub fn source(&self) -> Option<FileSource<'_>> {
-        match (&self.key, &self.source.file) {
-            (Some(key), None) => Some(FileSource::Key(key)),
-            (None, Some(file)) => Some(FileSource::File(file)),
+    pub fn source(&self) -> Option<TemplateValueSource<'_>> {
+        match (&self.key, &self.prefix, &self.source.file) {
+            (Some(key), None, None) => Some(TemplateValueSource::Key(key)),
+            (None, Some(prefix), None) => Some(TemplateValueSource::Prefix(prefix)),
+            (None, None, Some(file)) => Some(TemplateValueSource::File(file)),
             _ => None,
         }
     }

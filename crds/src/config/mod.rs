@@ -34,7 +34,7 @@ pub use cache::{Cache, InlineCacheKeys};
 pub use captured::CapturedName;
 pub use files::{
     FileItem, FileSource, Files, MAX_COMMAND_ARGS, MAX_FILE_SIZE, MAX_FILES_START_TIMEOUT, Reload,
-    ReloadAction, ReloadTarget, TemplateValueFile,
+    ReloadAction, ReloadTarget, TemplateValueFile, TemplateValueSource,
 };
 pub use form::{HttpListener, ResolvedTypes, Site, TcpListener, TcpRoute, UdpListener};
 pub use identity::Identity;

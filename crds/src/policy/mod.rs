@@ -169,9 +169,9 @@ const DEFAULT_SITE_NAME: &str = "main";
     "message": "injection.resources.limits.memory must be at least 32Mi more than kv.maxSize: raise the limit, or lower maxSize",
     "refusedIf": "`injection.resources.limits.memory` is not at least 32Mi more than `kv.maxSize`",
 }), json!({
-    "rule": "!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key))))",
+    "rule": "!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key) && !has(v.prefix))))",
     "message": "a file sourced from a key requires the key-value store: kv must be set",
-    "refusedIf": "a file has a `key` and `kv` is missing",
+    "refusedIf": "a file has a `key` or `prefix` and `kv` is missing",
 })]))]
 pub struct SidecarPolicySpec {
     /// Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace.

@@ -67,26 +67,36 @@ pub struct FileItemSettings<R> {
 
 /// A template that combines values from several sources.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct FileTemplate<S> {
     /// Jinja template. `{{ name }}` inserts a value, and `{{ (name | from_json).field }}` one of its fields.
     #[schemars(length(min = 1, max = MAX_TEMPLATE_LEN))]
     pub text: String,
 
-    /// Template variables. The file is not updated while any variable is missing.
+    /// Template variables. The file is not updated while a variable without a `default` is missing.
     #[schemars(
         length(min = 1, max = MAX_TEMPLATE_VALUES),
         extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
     )]
     pub values: Vec<TemplateValue<S>>,
+
+    /// Delays an update until no value has changed for this long, so that related changes take effect
+    /// together. If values keep changing, the delay ends after four times this period. Disabled by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quiet_period: Option<Duration>,
 }
 
 /// A template variable. Exactly one source must be set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [json!({
-    "rule": "has(self.configMap) ? !has(self.key) && !has(self.secret) : has(self.key) != has(self.secret)",
-    "message": "a value needs exactly one of key, configMap and secret",
-    "refusedIf": "not exactly one of `key`, `configMap` and `secret` is set",
+    "rule": "[has(self.key), has(self.prefix), has(self.configMap), has(self.secret)].exists_one(set, set)",
+    "message": "a value needs exactly one of key, prefix, configMap and secret",
+    "refusedIf": "not exactly one of `key`, `prefix`, `configMap` and `secret` is set",
+}), json!({
+    "rule": "!has(self.prefix) || !has(self.default)",
+    "message": "default cannot be used with prefix, which is an empty map if it has no keys: remove default",
+    "refusedIf": "`default` is set with `prefix`",
 })]))]
 pub struct TemplateValue<S> {
     /// Variable name in the template.
@@ -98,8 +108,18 @@ pub struct TemplateValue<S> {
     #[schemars(length(min = 1, max = MAX_FILE_KEY_LEN))]
     pub key: Option<String>,
 
+    /// Key prefix in the key-value store. The variable is a sorted map from the rest of each key to its value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = MAX_FILE_KEY_LEN))]
+    pub prefix: Option<String>,
+
     #[serde(flatten)]
     pub source: S,
+
+    /// Value to use while the source does not exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = MAX_TEMPLATE_LEN))]
+    pub default: Option<String>,
 }
 
 /// Notifies the application of a changed file. Configure either an HTTP request, or `signal` and `process`.

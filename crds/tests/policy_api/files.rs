@@ -108,12 +108,12 @@ async fn rejects_invalid_files() -> anyhow::Result<()> {
         (
             "a value without a source",
             policy_with_item("template: {text: a, values: [{name: a}]}"),
-            "a value needs exactly one of key, configMap and secret",
+            "a value needs exactly one of key, prefix, configMap and secret",
         ),
         (
             "a value with two sources",
             policy_with_item("template: {text: a, values: [{name: a, key: a, secret: {name: a, key: a}}]}"),
-            "a value needs exactly one of key, configMap and secret",
+            "a value needs exactly one of key, prefix, configMap and secret",
         ),
         ("a fatal signal", policy_with_item("key: a, reload: {signal: KILL, process: a}"), "reload.signal"),
         (

@@ -34,9 +34,15 @@ fn resolve_template(template: &FileTemplate<ConfigMapOrSecretSource>) -> FileTem
     let value = |value: &TemplateValue<ConfigMapOrSecretSource>| TemplateValue {
         name: value.name.clone(),
         key: value.key.clone(),
+        prefix: value.prefix.clone(),
         source: TemplateValueFile { file: mount_path(&value.source) },
+        default: value.default.clone(),
     };
-    FileTemplate { text: template.text.clone(), values: template.values.iter().map(value).collect() }
+    FileTemplate {
+        text: template.text.clone(),
+        values: template.values.iter().map(value).collect(),
+        quiet_period: template.quiet_period,
+    }
 }
 
 /// Returns the path at which the kubelet mounts a ConfigMap or Secret key.

@@ -4,6 +4,7 @@
 
 mod conf;
 mod store;
+mod templates;
 
 use std::{
     fs,

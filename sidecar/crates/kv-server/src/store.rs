@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use gossip::WriteError;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::thread::{KeyListing, PreviouslySeenKey, StoreCommand};
+use super::{
+    prefix_values::PrefixValues,
+    thread::{KeyListing, PreviouslySeenKey, StoreCommand},
+};
 
 /// Reads and writes the store from any thread. Clones refer to the same store, and do not keep it running.
 #[derive(Debug, Clone)]
@@ -78,6 +81,11 @@ impl KvHandle {
             reply,
         })
         .await
+    }
+
+    /// Like [`Self::watch`], for all keys with `prefix` and their values.
+    pub async fn watch_values(&self, prefix: &str) -> Result<watch::Receiver<PrefixValues>, StoreClosed> {
+        self.send_and_await_reply(|reply| StoreCommand::WatchValues { prefix: prefix.into(), reply }).await
     }
 
     pub(super) fn send(&self, command: StoreCommand) {

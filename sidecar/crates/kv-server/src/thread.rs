@@ -22,6 +22,7 @@ use super::{
     directory::SnapshotDir,
     local::LocalStore,
     peers::{PeerManager, TcpNetwork},
+    prefix_values::{self, PrefixValues},
     settings::{PeerSettings, SnapshotSettings, StoreSettings},
     snapshotter::Snapshotter,
 };
@@ -90,6 +91,10 @@ pub(super) enum StoreCommand {
         known_keys: Arc<[PreviouslySeenKey]>,
         max_keys: usize,
         reply: oneshot::Sender<watch::Receiver<KeyListing>>,
+    },
+    WatchValues {
+        prefix: Box<str>,
+        reply: oneshot::Sender<watch::Receiver<PrefixValues>>,
     },
 }
 
@@ -187,6 +192,9 @@ fn handle_command(
             let name = key.clone();
             let value = move |node: &Node| read_value(node, &name);
             drop(spawn_local(publish_value_on_change(Rc::clone(local), key, version, value, reply)));
+        }
+        StoreCommand::WatchValues { prefix, reply } => {
+            drop(spawn_local(prefix_values::publish(Rc::clone(local), prefix, reply)));
         }
         StoreCommand::WatchPrefix { prefix, known_keys, max_keys, reply } => {
             drop(spawn_local(publish_key_listings(Rc::clone(local), prefix, known_keys, max_keys, reply)));

@@ -38,8 +38,11 @@ pub(super) fn check_files(files: &Files) -> Vec<Problem> {
 pub(super) fn check_templates(files: &Files) -> Vec<Problem> {
     let check = |(index, item): (usize, &FileItem)| {
         let template = item.template.as_ref()?;
-        let names: Vec<&str> = template.values.iter().map(|value| value.name.as_str()).collect();
-        let error = template_check::check_template(&template.text, &names).err()?;
+        let names = |is_map: bool| {
+            let values = template.values.iter().filter(|value| value.prefix.is_some() == is_map);
+            values.map(|value| value.name.as_str()).collect::<Vec<_>>()
+        };
+        let error = template_check::check_template(&template.text, &names(false), &names(true)).err()?;
         let message = format!("line {} of the template has an error: {}", error.line, error.cause);
         Some(Problem::for_field(format!("files.items[{index}].template.text"), message, error.remedy))
     };
@@ -64,7 +67,11 @@ fn check_item(item: &FileItem, scope: &mut FieldScope<'_>) {
             let message = format!("the value {} must have exactly one source", value.name);
             scope
                 .list_item("template.values", index)
-                .report(message, "set either key or exactly one of the other sources");
+                .report(message, "set either key, prefix or exactly one of the other sources");
+        }
+        if value.prefix.is_some() && value.default.is_some() {
+            let message = "has no effect with prefix, which is an empty map if it has no keys";
+            scope.list_item("template.values", index).field("default").report(message, "remove it");
         }
     }
     // Count characters rather than bytes, as the API server does.

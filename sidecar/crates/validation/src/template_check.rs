@@ -35,8 +35,19 @@ const CONST_EVAL_MAX_INSTRUCTIONS: u64 = 100;
 const CONST_EVAL_MAX_VALUE_BYTES: u64 = 4096;
 
 /// Filters that always return a string.
-const STRING_FILTERS: [&str; 8] =
-    ["indent", "join", "lower", "replace", "tojson", "trim", "upper", "urlencode"];
+const STRING_FILTERS: [&str; 11] = [
+    "b64decode",
+    "b64encode",
+    "indent",
+    "join",
+    "lower",
+    "replace",
+    "to_yaml",
+    "tojson",
+    "trim",
+    "upper",
+    "urlencode",
+];
 
 /// Filters that turn an undefined value into `null` or an empty string instead of failing. Passing them a
 /// value that is always undefined is still reported as a mistake.
@@ -50,8 +61,8 @@ pub(crate) struct TemplateCheckError {
     pub(crate) remedy: String,
 }
 
-/// Checks a template, given the names of the values that are available to it.
-pub(crate) fn check_template(text: &str, names: &[&str]) -> Result<(), TemplateCheckError> {
+/// Checks a template, given the names of the strings and of the maps that are available to it.
+pub(crate) fn check_template(text: &str, strings: &[&str], maps: &[&str]) -> Result<(), TemplateCheckError> {
     let analyze = || {
         let mut environment = build_environment(CONST_EVAL_MAX_VALUE_BYTES).map_err(syntax_error)?;
         environment.set_fuel(Some(CONST_EVAL_MAX_INSTRUCTIONS));
@@ -62,11 +73,13 @@ pub(crate) fn check_template(text: &str, names: &[&str]) -> Result<(), TemplateC
         let functions = environment.globals().map(|(name, _)| {
             (name, if name == "range" { AbstractValue::RangeFunction } else { AbstractValue::Unknown })
         });
-        let mut scope: Scope<'_> =
-            functions.chain(names.iter().map(|name| (*name, AbstractValue::AnyString))).collect();
+        let mut scope: Scope<'_> = functions.collect();
+        scope.extend(strings.iter().map(|name| (*name, AbstractValue::AnyString)));
+        scope.extend(maps.iter().map(|name| (*name, AbstractValue::Json)));
+        let names = [strings, maps].concat();
         let analyzer = Analyzer {
             environment: &environment,
-            input_names: names,
+            input_names: &names,
             remaining_budget: Cell::new(WORK_BUDGET),
         };
         analyzer.check_statement(&tree, &mut scope)
@@ -119,7 +132,7 @@ enum AbstractValue {
     Constant(Value),
     /// A list with at least one item.
     NonEmptyList,
-    /// The result of `from_json`, or a part of it.
+    /// The map of a key prefix, the result of `from_json` or `from_yaml`, or a part of one of these.
     Json,
     /// The built-in function `range`.
     RangeFunction,
@@ -407,7 +420,7 @@ impl<'a> Analyzer<'a> {
             return Err(self.undefined_error(input));
         }
         let result = match name {
-            "from_json" => AbstractValue::Json,
+            "from_json" | "from_yaml" => AbstractValue::Json,
             _ if STRING_FILTERS.contains(&name) => AbstractValue::AnyString,
             _ => AbstractValue::Unknown,
         };
@@ -570,7 +583,7 @@ mod tests {
             ("{% if v %}{{ typo }}{% else %}{{ typo }}{% endif %}", "typo is undefined"),
             ("{{ v.host }}", "a string has no fields"),
             ("{{ (v | trim)['host'] }}", "a string has no fields"),
-            ("{{ v | b64decode }}", "filter b64decode is unknown"),
+            ("{{ v | b32decode }}", "filter b32decode is unknown"),
             ("{% filter nope %}{% endfilter %}", "filter nope is unknown"),
             ("{{ v is nope }}", "test nope is unknown"),
             ("{{ env('A') }}", "function env is unknown"),
@@ -582,7 +595,7 @@ mod tests {
             ("{{ 1 // 0 }}", "1 // 0"),
         ] {
             assert!(!can_render(text), "{text}");
-            let error = check_template(&format!("a\n{text}"), &["v"]).expect_err(text);
+            let error = check_template(&format!("a\n{text}"), &["v"], &[]).expect_err(text);
             assert!(error.line == 2 && error.cause.contains(expected), "{text}: {error:?}");
         }
     }
@@ -612,8 +625,15 @@ mod tests {
             "{% raw %}{{ typo }}{% endraw %}",
         ] {
             assert!(can_render(text), "{text}");
-            assert_eq!(check_template(text, &["v"]), Ok(()), "{text}");
+            assert_eq!(check_template(text, &["v"], &[]), Ok(()), "{text}");
         }
+    }
+
+    #[test]
+    fn prefix_is_a_map() {
+        let text = "{{ m.a }}{% for key, value in m | items %}{{ value }}{% endfor %}";
+        assert_eq!(check_template(text, &[], &["m"]), Ok(()));
+        assert!(check_template(text, &["m"], &[]).is_err());
     }
 
     #[test]
@@ -627,13 +647,13 @@ mod tests {
             ]
         };
         for text in chains(MAX_DEPTH - 2) {
-            assert_eq!(check_template(&text, &["v"]), Ok(()));
+            assert_eq!(check_template(&text, &["v"], &[]), Ok(()));
             assert!(with_large_stack(|| can_render(&text)).unwrap());
         }
         for text in chains(30_000) {
-            assert!(check_template(&text, &["v"]).unwrap_err().cause.contains("nested"));
+            assert!(check_template(&text, &["v"], &[]).unwrap_err().cause.contains("nested"));
         }
-        assert_eq!(check_template(&format!("{{{{ [{}] }}}}", "[-1], ".repeat(5000)), &[]), Ok(()));
+        assert_eq!(check_template(&format!("{{{{ [{}] }}}}", "[-1], ".repeat(5000)), &[], &[]), Ok(()));
     }
 
     #[test]
@@ -649,15 +669,15 @@ mod tests {
             format!("{long}{}", "{{ a | length }}".repeat(20)),
             "{{ 1 + 1 }}".repeat(2000),
         ] {
-            assert_eq!(check_template(&format!("{costly}{{{{ typo }}}}"), &["v"]), Ok(()));
-            assert!(check_template(&format!("{{{{ typo }}}}{costly}"), &["v"]).is_err());
+            assert_eq!(check_template(&format!("{costly}{{{{ typo }}}}"), &["v"], &[]), Ok(()));
+            assert!(check_template(&format!("{{{{ typo }}}}{costly}"), &["v"], &[]).is_err());
             assert!(
-                check_template(&format!("{costly}{{{{ v }}"), &["v"]).is_err(),
+                check_template(&format!("{costly}{{{{ v }}"), &["v"], &[]).is_err(),
                 "syntax is always checked"
             );
         }
         let ordinary = "{% if v %}{{ v | trim | urlencode }}{% endif %}".repeat(300);
-        assert!(check_template(&format!("{ordinary}{{{{ typo }}}}"), &["v"]).is_err());
+        assert!(check_template(&format!("{ordinary}{{{{ typo }}}}"), &["v"], &[]).is_err());
     }
 
     fn templates() -> impl Strategy<Value = String> {
@@ -696,7 +716,7 @@ mod tests {
 
         #[test]
         fn agrees_with_renderer(text in templates()) {
-            if let Err(fault) = check_template(&text, &["v"]) {
+            if let Err(fault) = check_template(&text, &["v"], &[]) {
                 prop_assert!(!can_render(&text), "{fault:?}");
             }
         }

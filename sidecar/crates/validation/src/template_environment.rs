@@ -11,8 +11,10 @@ use std::{
 use minijinja::{
     AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, escape_formatter, filters,
     syntax::SyntaxConfig,
-    value::{Rest, Value, ValueOrKwargs},
+    value::{Rest, Value, ValueKind, ValueOrKwargs},
 };
+
+use super::template_formats::{b64decode, b64encode, from_json, from_yaml, to_json_text, to_yaml};
 
 /// The instruction limit (MiniJinja fuel) for rendering one template. Processing [`BYTES_PER_INSTRUCTION`]
 /// bytes of data counts as one instruction.
@@ -40,7 +42,10 @@ pub fn build_environment(max_value_bytes: u64) -> Result<Environment<'static>, E
     environment.set_fuel(Some(MAX_RENDER_INSTRUCTIONS));
     environment.set_formatter(move |output, state, value| {
         check_size(std::slice::from_ref(value), max_value_bytes)?;
-        escape_formatter(output, state, value)
+        match state.auto_escape() {
+            AutoEscape::Json => escape_formatter(output, state, value),
+            _ => escape_formatter(output, state, &to_json_text(value)?),
+        }
     });
     for (names, fuel) in [
         (&SIZE_CHECKING_FILTERS[..], max_value_bytes / BYTES_PER_INSTRUCTION),
@@ -56,7 +61,10 @@ pub fn build_environment(max_value_bytes: u64) -> Result<Environment<'static>, E
     }
     let encode_path = move |value: &Value| -> Result<String, Error> {
         check_size(std::slice::from_ref(value), max_value_bytes / 3)?;
-        filters::urlencode(value)
+        match value.kind() {
+            ValueKind::Bool => filters::urlencode(&to_json_text(value)?),
+            _ => filters::urlencode(value),
+        }
     };
     environment.add_filter("urlencode_path", encode_path);
     // Jinja's `urlencode` leaves slashes unencoded, which would break a URL whose password contains one.
@@ -64,6 +72,16 @@ pub fn build_environment(max_value_bytes: u64) -> Result<Environment<'static>, E
         encode_path(value).map(|text| text.replace('/', "%2F"))
     });
     environment.add_filter("from_json", from_json);
+    environment.add_filter("from_yaml", from_yaml);
+    environment.add_filter("to_yaml", move |value: &Value| {
+        check_size(std::slice::from_ref(value), max_value_bytes)?;
+        to_yaml(value, max_value_bytes)
+    });
+    environment.add_filter("b64encode", move |value: &Value| {
+        check_size(std::slice::from_ref(value), max_value_bytes / 4 * 3)?;
+        b64encode(value)
+    });
+    environment.add_filter("b64decode", b64decode);
     Ok(environment)
 }
 
@@ -108,9 +126,25 @@ fn apply_filter_with_size_limit(
         _ => ".txt",
     })?;
     let mut inner = template.new_state();
-    let result = inner.apply_filter(name, args)?;
+    let result = inner.apply_filter(name, &with_input_as_json_text(name, args)?)?;
     state.consume_fuel(inner.fuel_levels().map_or(0, |(consumed, _)| consumed))?;
     Ok(result)
+}
+
+/// Converts the input of a filter that treats it as text, so that the filter sees what `{{ input }}` would
+/// write.
+fn with_input_as_json_text(filter: &str, args: &[Value]) -> Result<Vec<Value>, Error> {
+    let mut args = args.to_vec();
+    match (filter, args.first_mut()) {
+        ("tojson" | "pprint", _) | (_, None) => {}
+        ("join", Some(items)) if matches!(items.kind(), ValueKind::Seq | ValueKind::Iterable) => {
+            let texts = items.try_iter()?.map(|item| to_json_text(&item));
+            *items = texts.collect::<Result<Vec<_>, _>>()?.into();
+        }
+        ("join", _) => {}
+        (_, Some(input)) => *input = to_json_text(input)?,
+    }
+    Ok(args)
 }
 
 /// Fails if the values would exceed `max_bytes` when formatted. Does not allocate the formatted string.
@@ -126,8 +160,4 @@ fn check_size(values: &[Value], max_bytes: u64) -> Result<(), Error> {
 
     let mut writer = LimitedWriter(max_bytes);
     values.iter().try_for_each(|value| write!(writer, "{value}")).map_err(|_| ErrorKind::OutOfFuel.into())
-}
-
-fn from_json(text: &str) -> Result<Value, Error> {
-    serde_json::from_str(text).map_err(|_| Error::new(ErrorKind::CannotDeserialize, "invalid JSON"))
 }

@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    io::Read,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -20,7 +20,7 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use crate::{KeyListing, KvHandle, PreviouslySeenKey, StoreClosed};
+use crate::{KeyListing, KvHandle, PrefixValues, PreviouslySeenKey, StoreClosed};
 pub(super) use sidecar_net::watched_file::FILE_POLL_INTERVAL;
 
 /// The reason reported for every key when no store is configured.
@@ -40,6 +40,9 @@ pub trait KeyValueSource: Send + Sync + 'static {
         known_keys: Arc<[PreviouslySeenKey]>,
         max_keys: usize,
     ) -> BoxStream<'static, KeyListing>;
+
+    /// Streams all keys with `prefix` and their values, initially and after each change.
+    fn watch_values(&self, prefix: &str) -> BoxStream<'static, PrefixValues>;
 }
 
 impl KeyValueSource for KvHandle {
@@ -59,6 +62,12 @@ impl KeyValueSource for KvHandle {
         let store = self.clone();
         let prefix = prefix.to_owned();
         subscription_stream(async move { store.watch_prefix(&prefix, known_keys, max_keys).await })
+    }
+
+    fn watch_values(&self, prefix: &str) -> BoxStream<'static, PrefixValues> {
+        let store = self.clone();
+        let prefix = prefix.to_owned();
+        subscription_stream(async move { store.watch_values(&prefix).await })
     }
 }
 
@@ -83,7 +92,9 @@ fn subscription_stream<T: Clone + Send + Sync + 'static>(
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum SourceUpdate {
     Content(Bytes),
-    /// The source has no content. The string explains why.
+    /// The source does not exist. The string names it and the remedy.
+    Missing(String),
+    /// The source cannot be read. The string explains why.
     Unavailable(String),
 }
 
@@ -100,7 +111,7 @@ pub(super) fn watch_key(values: Option<&Arc<dyn KeyValueSource>>, key: &str) -> 
     let missing = format!("the store has no key {key}; create it with `sidecar conf put -i FILE {key}`");
     let to_update = move |value: Option<Bytes>| match value {
         Some(value) => SourceUpdate::Content(value),
-        None => SourceUpdate::Unavailable(missing.clone()),
+        None => SourceUpdate::Missing(missing.clone()),
     };
     values.watch_key(key).map(to_update).boxed()
 }
@@ -174,10 +185,11 @@ fn read_source_file(path: &Path, max_size: u64) -> SourceUpdate {
     });
     content.map_or_else(
         |error| {
-            SourceUpdate::Unavailable(format!(
-                "failed to read {} ({error})",
-                redact_path(&path.to_string_lossy())
-            ))
+            let reason = format!("failed to read {} ({error})", redact_path(&path.to_string_lossy()));
+            match error.kind() {
+                io::ErrorKind::NotFound => SourceUpdate::Missing(reason),
+                _ => SourceUpdate::Unavailable(reason),
+            }
         },
         |content| SourceUpdate::Content(content.into()),
     )
@@ -206,7 +218,7 @@ mod tests {
             fs::write(at(&format!("..{version}/key")), version).unwrap();
         }
         let mut contents = watch_file(at("key").to_str().unwrap(), 10);
-        let Some(SourceUpdate::Unavailable(reason)) = contents.next().await else {
+        let Some(SourceUpdate::Missing(reason)) = contents.next().await else {
             panic!("file should be missing")
         };
         assert!(reason.contains("No such file"), "{reason}");

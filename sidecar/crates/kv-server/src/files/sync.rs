@@ -138,7 +138,7 @@ pub(super) async fn sync_file(
                     }
                     content
                 }
-                SourceUpdate::Unavailable(reason) => {
+                SourceUpdate::Missing(reason) | SourceUpdate::Unavailable(reason) => {
                     retry_content = None;
                     syncer.report_missing_source(reason);
                     continue;

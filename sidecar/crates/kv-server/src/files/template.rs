@@ -1,15 +1,22 @@
 //! Renders Jinja templates from the latest value of each source. Errors never quote a value, which may be
 //! secret.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use crds::config::{FileSource, FileTemplate, TemplateValueFile};
-use futures::{FutureExt, StreamExt, future::ready, stream};
+use crds::config::{FileTemplate, TemplateValueFile, TemplateValueSource};
+use futures::{
+    FutureExt, StreamExt,
+    future::ready,
+    stream::{self, BoxStream, SelectAll},
+};
 use minijinja::{Error, ErrorKind, value::Value};
-use tokio::task;
+use tokio::{
+    task,
+    time::{Instant, timeout_at},
+};
 
-use super::source::{self, KeyValueSource, SourceStream, SourceUpdate};
+use super::source::{self, KeyValueSource, NO_STORE_REASON, SourceStream, SourceUpdate};
 use validation::{
     template_depth::{MAX_DEPTH, find_line_exceeding_max_depth},
     template_environment::{build_environment, with_large_stack},
@@ -20,6 +27,31 @@ const MAX_VALUE_BYTES: u64 = 1 << 20;
 /// Maximum size of the intermediate strings that template filters process. If a file's `maxSize` is larger,
 /// that is used instead.
 const MAX_INTERMEDIATE_BYTES: u64 = 16 << 20;
+/// While values keep changing, an update is delayed by at most this many quiet periods.
+const MAX_QUIET_PERIODS: u32 = 4;
+
+/// The content of a template variable.
+#[derive(Clone)]
+enum Input {
+    Text(Bytes),
+    /// The values under a key prefix.
+    Map(Arc<[(String, Bytes)]>),
+}
+
+/// The content of a template variable, or the reason why it has none.
+type InputResult = Result<Input, String>;
+
+/// Variables that changed together, each with its index in the template's `values`.
+type InputChanges = Vec<(usize, InputResult)>;
+
+/// Renders a template whenever its variables change.
+struct TemplateWatcher {
+    template: Arc<FileTemplate<TemplateValueFile>>,
+    max_size: u64,
+    changes: SelectAll<BoxStream<'static, InputChanges>>,
+    /// The latest state of each variable, or `None` until its source has responded.
+    latest: Vec<Option<InputResult>>,
+}
 
 /// The reason why a template failed to render.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -65,77 +97,145 @@ pub(super) fn watch_template(
     values: Option<&Arc<dyn KeyValueSource>>,
     max_size: u64,
 ) -> SourceStream {
-    let mut streams = Vec::new();
+    let changes = watch_inputs(template, values);
+    let latest = vec![None; template.values.len()];
+    let watcher = TemplateWatcher { template: Arc::new(template.clone()), max_size, changes, latest };
+    stream::unfold(watcher, |mut watcher| async move { Some((watcher.render_next().await?, watcher)) })
+        .chain(stream::pending())
+        .boxed()
+}
+
+fn watch_inputs(
+    template: &FileTemplate<TemplateValueFile>,
+    store: Option<&Arc<dyn KeyValueSource>>,
+) -> SelectAll<BoxStream<'static, InputChanges>> {
+    let mut streams = SelectAll::new();
     let mut paths = Vec::new();
-    let mut file_indices = Vec::new();
+    let mut file_variables = Vec::new();
     for (index, value) in template.values.iter().enumerate() {
+        let default = value.default.clone().map(Bytes::from);
         match value.source() {
-            Some(FileSource::Key(key)) => {
-                streams.push(source::watch_key(values, key).map(move |update| vec![(index, update)]).boxed());
+            Some(TemplateValueSource::Key(key)) => {
+                let updates = source::watch_key(store, key);
+                streams.push(
+                    updates.map(move |update| vec![(index, to_input(update, default.as_ref()))]).boxed(),
+                );
             }
-            Some(FileSource::File(path)) => {
+            Some(TemplateValueSource::Prefix(prefix)) => {
+                streams.push(watch_prefix(store, prefix).map(move |input| vec![(index, input)]).boxed());
+            }
+            Some(TemplateValueSource::File(path)) => {
                 paths.push(path);
-                file_indices.push(index);
+                file_variables.push((index, default));
             }
-            _ => {}
+            None => {}
         }
     }
     if !paths.is_empty() {
         // Read the files as a group: a username and password, for example, are mounted and updated together.
-        let files = source::watch_files(&paths, MAX_VALUE_BYTES);
-        streams.push(files.map(move |update| file_indices.iter().copied().zip(update).collect()).boxed());
+        let to_changes = move |updates: Vec<SourceUpdate>| {
+            let variables = file_variables.iter().zip(updates);
+            variables.map(|((index, default), update)| (*index, to_input(update, default.as_ref()))).collect()
+        };
+        streams.push(source::watch_files(&paths, MAX_VALUE_BYTES).map(to_changes).boxed());
     }
-    let changes = stream::select_all(streams);
-    let latest: Vec<Option<SourceUpdate>> = vec![None; template.values.len()];
-    let template = Arc::new(template.clone());
-    stream::unfold((changes, latest, template), move |(mut changes, mut latest, template)| async move {
-        loop {
-            let mut change = changes.next().await?;
-            // Coalesce simultaneous changes into a single render.
-            while let Some(Some(more)) = changes.next().now_or_never() {
-                change.extend(more);
+    streams
+}
+
+fn watch_prefix(store: Option<&Arc<dyn KeyValueSource>>, prefix: &str) -> BoxStream<'static, InputResult> {
+    let Some(store) = store else {
+        return stream::once(ready(Err(NO_STORE_REASON.to_owned()))).chain(stream::pending()).boxed();
+    };
+    let snapshots = store.watch_values(prefix);
+    let prefix = prefix.to_owned();
+    let describe = move |error| format!("prefix {prefix} has {error}; delete keys, or use a longer prefix");
+    snapshots.map(move |values| values.map(Input::Map).map_err(&describe)).boxed()
+}
+
+/// Applies the default to a source that does not exist. A source that exists but cannot be read stays an error.
+fn to_input(update: SourceUpdate, default: Option<&Bytes>) -> InputResult {
+    match update {
+        SourceUpdate::Content(content) => Ok(Input::Text(content)),
+        SourceUpdate::Missing(reason) => default.cloned().map(Input::Text).ok_or(reason),
+        SourceUpdate::Unavailable(reason) => Err(reason),
+    }
+}
+
+impl TemplateWatcher {
+    /// Waits for a change and renders the template. The first version is rendered without a quiet period.
+    async fn render_next(&mut self) -> Option<SourceUpdate> {
+        let has_rendered = self.latest.iter().all(Option::is_some);
+        let inputs = loop {
+            let changes = self.changes.next().await?;
+            self.record(changes);
+            if let Some(period) = self.template.quiet_period.filter(|_| has_rendered) {
+                self.wait_until_quiet(period.as_std()).await;
             }
-            change.into_iter().for_each(|(index, update)| latest[index] = Some(update));
-            let Some(inputs) = latest.iter().cloned().collect::<Option<Vec<SourceUpdate>>>() else {
-                continue;
-            };
-            let rendering = Arc::clone(&template);
-            let update =
-                task::spawn_blocking(move || render_from_sources(&rendering, inputs, max_size)).await.ok()?;
-            return Some((update, (changes, latest, template)));
+            // Coalesce simultaneous changes into a single render.
+            while let Some(Some(changes)) = self.changes.next().now_or_never() {
+                self.record(changes);
+            }
+            if let Some(inputs) = self.latest.iter().cloned().collect::<Option<Vec<InputResult>>>() {
+                break inputs;
+            }
+        };
+        let template = Arc::clone(&self.template);
+        let max_size = self.max_size;
+        task::spawn_blocking(move || render_from_sources(&template, inputs, max_size)).await.ok()
+    }
+
+    async fn wait_until_quiet(&mut self, period: Duration) {
+        let deadline = Instant::now() + period * MAX_QUIET_PERIODS;
+        while Instant::now() < deadline
+            && let Ok(Some(changes)) =
+                timeout_at(deadline.min(Instant::now() + period), self.changes.next()).await
+        {
+            self.record(changes);
         }
-    })
-    .chain(stream::once(ready(())).flat_map(|()| stream::pending()))
-    .boxed()
+    }
+
+    fn record(&mut self, changes: InputChanges) {
+        changes.into_iter().for_each(|(index, input)| self.latest[index] = Some(input));
+    }
 }
 
 fn render_from_sources(
     template: &FileTemplate<TemplateValueFile>,
-    inputs: Vec<SourceUpdate>,
+    inputs: Vec<InputResult>,
     max_size: u64,
 ) -> SourceUpdate {
-    let mut values = Vec::with_capacity(inputs.len());
-    for (value, update) in template.values.iter().zip(inputs) {
-        match update {
-            SourceUpdate::Content(content) => values.push((value.name.as_str(), content)),
-            SourceUpdate::Unavailable(reason) => return SourceUpdate::Unavailable(reason),
+    let named = template.values.iter().zip(inputs).map(|(value, input)| Ok((value.name.as_str(), input?)));
+    let rendered = named
+        .collect::<Result<Vec<_>, String>>()
+        .and_then(|values| render(&template.text, &values, max_size).map_err(|error| error.to_string()));
+    rendered.map_or_else(SourceUpdate::Unavailable, |content| SourceUpdate::Content(content.into()))
+}
+
+impl Input {
+    fn to_value(&self, name: &str) -> Result<Value, TemplateError> {
+        match self {
+            // Reject an oversized value, because it was truncated when its file was read.
+            Self::Text(text) if text.len() as u64 > MAX_VALUE_BYTES => {
+                Err(TemplateError::ValueTooLarge(name.to_owned()))
+            }
+            Self::Text(text) => {
+                str::from_utf8(text).map(Value::from).map_err(|_| TemplateError::InvalidUtf8(name.to_owned()))
+            }
+            Self::Map(entries) => {
+                let values = entries.iter().map(|(key, value)| match str::from_utf8(value) {
+                    Ok(text) => Ok((key.clone(), Value::from(text))),
+                    Err(_) => Err(TemplateError::InvalidUtf8(format!("{name}[{key:?}]"))),
+                });
+                values.collect::<Result<BTreeMap<_, _>, _>>().map(Value::from)
+            }
         }
-    }
-    match render(&template.text, &values, max_size) {
-        Ok(content) => SourceUpdate::Content(content.into()),
-        Err(error) => SourceUpdate::Unavailable(error.to_string()),
     }
 }
 
-fn render(text: &str, values: &[(&str, Bytes)], max_size: u64) -> Result<Vec<u8>, TemplateError> {
+fn render(text: &str, values: &[(&str, Input)], max_size: u64) -> Result<Vec<u8>, TemplateError> {
     let mut context = BTreeMap::new();
-    for (name, value) in values {
-        // Reject an oversized value, because it was truncated when its file was read.
-        if value.len() as u64 > MAX_VALUE_BYTES {
-            return Err(TemplateError::ValueTooLarge((*name).to_owned()));
-        }
-        let invalid_utf8 = |_| TemplateError::InvalidUtf8((*name).to_owned());
-        context.insert((*name).to_owned(), Value::from(std::str::from_utf8(value).map_err(invalid_utf8)?));
+    for (name, input) in values {
+        context.insert((*name).to_owned(), input.to_value(name)?);
     }
     let mut output = LimitedOutput { bytes: Vec::new(), limit: max_size as usize + 1 };
     let render = || {
@@ -177,6 +277,11 @@ mod tests {
 
     use super::*;
 
+    fn render(text: &str, values: &[(&str, Bytes)], max_size: u64) -> Result<Vec<u8>, TemplateError> {
+        let inputs = values.iter().map(|(name, value)| (*name, Input::Text(value.clone())));
+        super::render(text, &inputs.collect::<Vec<_>>(), max_size)
+    }
+
     fn rendered(text: &str) -> Result<String, String> {
         let values = [
             ("db", Bytes::from_static(b"{\"host\": \"a<b\", \"ports\": [1, 2]}")),
@@ -206,6 +311,40 @@ mod tests {
         ] {
             assert_eq!(rendered(text).as_deref(), Ok(expected), "{text}");
         }
+    }
+
+    #[test]
+    fn json_values_render_as_json() {
+        let document = r#"{"on": true, "off": null, "list": [1, "a", false], "map": {"a": null}}"#;
+        for (text, expected) in [
+            ("{{ v.on }} {{ v.off }} {{ not v.on }}", "true null false"),
+            ("{{ v.list }} {{ v.map }}", r#"[1, "a", false] {"a": null}"#),
+            ("{{ v.list | join(',') }} {{ v.on | string }} {{ v.on | urlencode }}", "1,a,false true true"),
+            ("{{ v.map | escape }}", "{&quot;a&quot;: null}"),
+        ] {
+            let text = format!("{{% set v = v | from_json %}}{text}");
+            assert_eq!(render(&text, &[("v", document.into())], 100).unwrap(), expected.as_bytes(), "{text}");
+        }
+    }
+
+    #[test]
+    fn converts_base64_and_yaml() {
+        for (text, expected) in [
+            ("{{ password | b64encode }}", "aHVudGVyMgo="),
+            ("{{ 'aHVudG\\nVyMgo=\\n' | b64decode }}{{ 'Pz8_Pg' | b64decode }}", "hunter2\n???>"),
+            ("{{ db | from_json | to_yaml }}", "host: a<b\nports:\n- 1\n- 2"),
+            ("{{ 'true' | to_yaml }}", "'true'"),
+            ("{{ ('a: &x {b: [1, ~]}\\nc: {<<: *x}' | from_yaml).c }}", r#"{"b": [1, null]}"#),
+        ] {
+            assert_eq!(rendered(text).as_deref(), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn limits_yaml_alias_expansion() {
+        let document = format!("a: &a [{}]\nb: [{}]", "1,".repeat(1000), "*a,".repeat(1000));
+        let result = render("{{ v | from_yaml | length }}", &[("v", document.into())], 100);
+        assert_eq!(result, Err(TemplateError::ResourceLimitExceeded(1)));
     }
 
     #[tokio::test(start_paused = true)]
@@ -240,7 +379,11 @@ mod tests {
             ("{{ (db | from_json).user }}", "line 1 (undefined value)"),
             ("{{ (db | from_json).user | trim }}", "line 1 (undefined value)"),
             ("{% if %}", "line 1 (unexpected end of block)"),
-            ("{{ db | from_yaml }}", "filter from_yaml is unknown"),
+            ("{{ db | from_toml }}", "filter from_toml is unknown"),
+            ("{{ (password ~ ': [') | from_yaml }}", "cannot deserialize"),
+            ("{{ (password ~ '!') | b64decode }}", "cannot deserialize"),
+            ("{{ (db | from_json).user | b64encode }}", "undefined value"),
+            ("{{ (db | from_json).user | to_yaml }}", "undefined value"),
             ("{{ password | from_json }}", "cannot deserialize"),
             ("{{ password | int }}", "invalid operation"),
             (

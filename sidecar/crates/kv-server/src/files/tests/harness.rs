@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    KeyListing, PreviouslySeenKey,
+    KeyListing, PrefixValues, PreviouslySeenKey,
     files::{FileManager, FileManagerDeps, KeyValueSource},
 };
 
@@ -53,6 +53,11 @@ impl MemoryStore {
 }
 
 impl KeyValueSource for MemoryStore {
+    /// Yields one empty snapshot. The tests of the real store cover prefixes.
+    fn watch_values(&self, _prefix: &str) -> BoxStream<'static, PrefixValues> {
+        stream::iter([Ok(Arc::default())]).chain(stream::pending()).boxed()
+    }
+
     fn watch_key(&self, key: &str) -> BoxStream<'static, Option<Bytes>> {
         let values = self.0.lock().unwrap().entry(key.to_owned()).or_default().subscribe();
         stream::unfold((values, true), |(mut values, first)| async move {

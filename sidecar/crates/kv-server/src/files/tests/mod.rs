@@ -2,6 +2,7 @@
 
 mod directories;
 mod harness;
+mod templates;
 
 use std::{fs, os::unix::fs::MetadataExt, time::Duration};
 
