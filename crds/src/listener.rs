@@ -17,9 +17,10 @@ pub struct ListenerView<'a, B> {
     /// Whether the listener intercepts traffic for a Service or host name. If so, its address is assigned per
     /// pod.
     pub is_captured: bool,
-    /// The backend sources, grouped by backend set. An HTTP listener has one set per site. A TCP listener has
-    /// its default set, followed by one set per route.
+    /// The backend sources, grouped by backend set. There is one set per site. A TCP or UDP listener without
+    /// sites has its own set instead. The sets of a TCP listener's routes come last.
     pub backends: Vec<&'a [B]>,
+    pub site_count: usize,
 }
 
 /// The protocol of a listener.
@@ -56,10 +57,10 @@ impl<B> ListenerView<'_, B> {
     /// Returns the field path of a backend set, such as `http[0].sites[1].backends`.
     pub fn backends_field_path(&self, backend_set_index: usize) -> String {
         let listener = self.field_path();
-        match (self.kind, backend_set_index.checked_sub(1)) {
-            (ListenerKind::Http, _) => format!("{listener}.sites[{backend_set_index}].backends"),
-            (ListenerKind::Tcp, Some(route)) => format!("{listener}.routes[{route}].backends"),
-            (ListenerKind::Tcp | ListenerKind::Udp, _) => format!("{listener}.backends"),
+        match backend_set_index.checked_sub(self.site_count.max(1)) {
+            Some(route) => format!("{listener}.routes[{route}].backends"),
+            None if self.site_count == 0 => format!("{listener}.backends"),
+            None => format!("{listener}.sites[{backend_set_index}].backends"),
         }
     }
 

@@ -19,6 +19,7 @@ pub(super) const MAX_BACKEND_SOURCES: u32 = 1024;
 pub enum ResolvedTypes {}
 
 pub type HttpListener = settings::HttpListener<ResolvedTypes>;
+pub type L4Site = settings::L4Site<ResolvedTypes>;
 pub type Site = settings::Site<ResolvedTypes>;
 pub type TcpListener = settings::TcpListener<ResolvedTypes>;
 pub type TcpRoute = settings::TcpRoute<ResolvedTypes>;
@@ -38,7 +39,7 @@ impl settings::SettingsTypes for ResolvedTypes {
 
     const MIN_SITES_AND_ROUTES: u32 = 0;
     const MAX_BACKEND_SOURCES: u32 = MAX_BACKEND_SOURCES;
-    const MAX_BACKEND_SOURCES_PER_TCP_ROUTE: u32 = MAX_BACKEND_SOURCES;
+    const MAX_BACKEND_SOURCES_PER_L4_GROUP: u32 = MAX_BACKEND_SOURCES;
     const MAX_HTTP_ROUTES: u32 = 256;
 
     fn require_fields(schema: &mut Schema, fields: &[&str]) {

@@ -36,7 +36,7 @@ pub use files::{
     FileItem, FileSource, Files, MAX_COMMAND_ARGS, MAX_FILE_SIZE, MAX_FILES_START_TIMEOUT, Reload,
     ReloadAction, ReloadTarget, TemplateValueFile, TemplateValueSource,
 };
-pub use form::{HttpListener, ResolvedTypes, Site, TcpListener, TcpRoute, UdpListener};
+pub use form::{HttpListener, L4Site, ResolvedTypes, Site, TcpListener, TcpRoute, UdpListener};
 pub use identity::Identity;
 pub use jwt::{Jwks, JwksFile, Jwt};
 pub use kv::{KvCertificate, KvIdentity, KvPeers, KvStore, SnapshotDirectory};
@@ -158,11 +158,8 @@ impl SidecarConfig {
     pub fn listener_services_mut(&mut self) -> impl Iterator<Item = &mut ServiceBackend> {
         let sites = self.http.iter_mut().flat_map(|listener| &mut listener.sites);
         let http = sites.flat_map(|site| &mut site.backends);
-        let tcp = self.tcp.iter_mut().flat_map(|listener| {
-            let routed = listener.routes.iter_mut().flat_map(|route| &mut route.backends);
-            listener.backends.iter_mut().chain(routed)
-        });
-        let udp = self.udp.iter_mut().flat_map(|listener| &mut listener.backends);
+        let tcp = self.tcp.iter_mut().flat_map(TcpListener::backend_sets_mut).flatten();
+        let udp = self.udp.iter_mut().flat_map(UdpListener::backend_sets_mut).flatten();
         http.chain(tcp).chain(udp).filter_map(WeightedSource::service_mut)
     }
 

@@ -8,7 +8,7 @@ use super::{
     ServiceReference, SiteTlsSpec, TracingSpec,
 };
 use crate::settings::{
-    BackendSettings, HttpListener, SettingsTypes, Site, TcpListener, TcpRoute, UdpListener,
+    BackendSettings, HttpListener, L4Site, SettingsTypes, Site, TcpListener, TcpRoute, UdpListener,
 };
 
 pub(super) const NAME_PATTERN: &str = "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$";
@@ -22,6 +22,7 @@ const IP_PATTERN: &str = r"(22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]
 pub enum PolicyTypes {}
 
 pub type HttpListenerSpec = HttpListener<PolicyTypes>;
+pub type L4SiteSpec = L4Site<PolicyTypes>;
 pub type SiteSpec = Site<PolicyTypes>;
 pub type TcpListenerSpec = TcpListener<PolicyTypes>;
 pub type TcpRouteSpec = TcpRoute<PolicyTypes>;
@@ -41,7 +42,7 @@ impl SettingsTypes for PolicyTypes {
 
     const MIN_SITES_AND_ROUTES: u32 = 1;
     const MAX_BACKEND_SOURCES: u32 = 16;
-    const MAX_BACKEND_SOURCES_PER_TCP_ROUTE: u32 = 4;
+    const MAX_BACKEND_SOURCES_PER_L4_GROUP: u32 = 4;
     const MAX_HTTP_ROUTES: u32 = 16;
 
     fn require_fields(_: &mut Schema, _: &[&str]) {}

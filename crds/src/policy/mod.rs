@@ -38,7 +38,8 @@ pub use files::{
     ReloadRequest,
 };
 pub use form::{
-    BackendReference, HttpListenerSpec, PolicyTypes, SiteSpec, TcpListenerSpec, TcpRouteSpec, UdpListenerSpec,
+    BackendReference, HttpListenerSpec, L4SiteSpec, PolicyTypes, SiteSpec, TcpListenerSpec, TcpRouteSpec,
+    UdpListenerSpec,
 };
 pub use injection::{
     DriftAction, ImagePullPolicy, ImagePullSecret, Injection, InjectionMode, LogLevel, ProbeTimings,
@@ -288,10 +289,10 @@ impl SidecarPolicySpec {
             let backends = http.names.default_backends(http.port.unwrap_or_default());
             http.sites = vec![SiteSpec::new(DEFAULT_SITE_NAME, backends)];
         }
-        for tcp in spec.tcp.iter_mut().filter(|tcp| tcp.backends.is_empty()) {
+        for tcp in spec.tcp.iter_mut().filter(|tcp| !tcp.has_default_backends()) {
             tcp.backends = tcp.names.default_backends(tcp.port.unwrap_or_default());
         }
-        for udp in spec.udp.iter_mut().filter(|udp| udp.backends.is_empty()) {
+        for udp in spec.udp.iter_mut().filter(|udp| udp.backends.is_empty() && udp.sites.is_empty()) {
             udp.backends = udp.names.default_backends(udp.port);
         }
         Cow::Owned(spec)

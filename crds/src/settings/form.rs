@@ -28,8 +28,8 @@ pub trait SettingsTypes: Debug + Clone + PartialEq {
     const MIN_SITES_AND_ROUTES: u32;
     /// Maximum number of backend sources in one `backends` list.
     const MAX_BACKEND_SOURCES: u32;
-    /// Maximum number of backend sources per TCP route.
-    const MAX_BACKEND_SOURCES_PER_TCP_ROUTE: u32;
+    /// Maximum number of backend sources per TCP route, and per site of a TCP or UDP listener.
+    const MAX_BACKEND_SOURCES_PER_L4_GROUP: u32;
     /// Maximum number of routes per HTTP listener.
     const MAX_HTTP_ROUTES: u32;
 

@@ -301,6 +301,7 @@ impl<F: SettingsTypes> HttpListener<F> {
             port: self.port.unwrap_or_default(),
             is_captured: self.names.is_captured(),
             backends: self.sites.iter().map(|site| site.backends.as_slice()).collect(),
+            site_count: self.sites.len(),
         }
     }
 }

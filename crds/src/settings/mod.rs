@@ -18,6 +18,7 @@ mod http;
 mod http2;
 mod jwt;
 mod kv;
+mod l4_site;
 mod limits;
 mod oidc;
 mod patterns;
@@ -74,6 +75,7 @@ pub use kv::{
     DEFAULT_KV_PORT, KvSettings, KvSnapshotSettings, MAX_KV_SIZE, MIN_KV_SIZE, default_kv_size,
     default_snapshot_interval,
 };
+pub use l4_site::L4Site;
 pub use limits::{MAX_RATE_LIMIT_PERIOD, MAX_RATE_LIMITS, RateLimit, RateLimitScope};
 pub use oidc::{MAX_REDIRECT_HOSTS, MAX_SCOPES, MAX_SESSION_DURATION, MIN_SESSION_DURATION, OidcSettings};
 pub use patterns::{HEADER_PATTERN, HOST_PATTERN, PRINTABLE_PATTERN};

@@ -1,14 +1,14 @@
 //! TCP listener settings.
 
-use std::{iter, num::NonZeroU32};
+use std::num::NonZeroU32;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
-    CaptureFields, ConnectionLog, L4BalanceAlgorithm, OutlierDetection, SettingsTypes, TcpBackendLimits,
-    TcpBackendTlsSettings, TcpKeepAlive, TcpListenerTlsSettings, TcpProtocol, TcpTimeouts,
+    CaptureFields, ConnectionLog, L4BalanceAlgorithm, L4Site, MAX_SITES, OutlierDetection, SettingsTypes,
+    TcpBackendLimits, TcpBackendTlsSettings, TcpKeepAlive, TcpListenerTlsSettings, TcpProtocol, TcpTimeouts,
     TrafficDistribution, check_types, is_default, loopback,
 };
 use crate::{
@@ -39,11 +39,15 @@ const DEFAULT_CONNECT_TRIES: NonZeroU32 = NonZeroU32::new(3).unwrap();
     "message": "a server name must not be in two routes: keep it in one of them",
     "refusedIf": "two routes have the same server name",
 }), check_types::rule_rejecting_udp_only_health_checks(), json!({
-    "rule": "has(self.routes) || has(self.service) || has(self.hostnames) || size(self.backends) > 0",
-    "message": "backends or routes are required",
-    "refusedIf": "none of `backends`, `routes`, `service` and `hostnames` is set",
+    "rule": "!has(self.sites) || !has(self.backends) || size(self.backends) == 0",
+    "message": "backends cannot be used with sites: move the backends into a site",
+    "refusedIf": "both `backends` and `sites` are set",
 }), json!({
-    "rule": "!has(self.backendTls) || !has(self.backendTls.identity) || has(self.backendTls.identity.accounts) || self.backends.all(b, has(b.service))",
+    "rule": "has(self.routes) || has(self.sites) || has(self.service) || has(self.hostnames) || size(self.backends) > 0",
+    "message": "sites, backends or routes are required",
+    "refusedIf": "none of `backends`, `sites`, `routes`, `service` and `hostnames` is set",
+}), json!({
+    "rule": "!has(self.backendTls) || !has(self.backendTls.identity) || has(self.backendTls.identity.accounts) || (has(self.sites) ? self.sites.all(s, s.backends.all(b, has(b.service))) : self.backends.all(b, has(b.service)))",
     "message": "backendTls.identity.accounts is required for backends given by addresses or dns",
     "refusedIf": "`backendTls.identity.accounts` is missing and a backend is given by `addresses` or `dns`",
 }), json!({
@@ -98,6 +102,15 @@ pub struct TcpListener<F: SettingsTypes> {
     )]
     pub backends: Vec<F::Backend>,
 
+    /// Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
+    /// connections.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(min = F::MIN_SITES_AND_ROUTES, max = MAX_SITES),
+        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
+    )]
+    pub sites: Vec<L4Site<F>>,
+
     /// Originates TLS to the backends and verifies their certificates on behalf of the application. If unset,
     /// traffic passes through unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -136,7 +149,7 @@ pub struct TcpRoute<F: SettingsTypes> {
     pub server_names: Vec<ServerNamePattern>,
 
     /// Backend sources, balanced as one set.
-    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES_PER_TCP_ROUTE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES_PER_L4_GROUP), extend("x-kubernetes-list-type" = "atomic"))]
     pub backends: Vec<F::Backend>,
 }
 
@@ -227,6 +240,7 @@ impl<F: SettingsTypes> TcpListener<F> {
             tls: None,
             routes: Vec::new(),
             backends,
+            sites: Vec::new(),
             backend_tls: None,
             health: F::ServerCheck::default(),
             settings: TcpSettings::default(),
@@ -244,6 +258,18 @@ impl<F: SettingsTypes> TcpListener<F> {
         self.settings.protocol.or(downstream).or(upstream)
     }
 
+    /// Returns `true` if there are backends or sites for the clients that match no route.
+    pub fn has_default_backends(&self) -> bool {
+        !self.backends.is_empty() || !self.sites.is_empty()
+    }
+
+    /// Returns every list of backends: the listener's own, and those of its sites and routes.
+    pub fn backend_sets_mut(&mut self) -> impl Iterator<Item = &mut Vec<F::Backend>> {
+        let sites = self.sites.iter_mut().map(|site| &mut site.backends);
+        let routes = self.routes.iter_mut().map(|route| &mut route.backends);
+        [&mut self.backends].into_iter().chain(sites).chain(routes)
+    }
+
     /// Returns a view of this listener, given its index among the TCP listeners.
     pub fn view(&self, index: usize) -> ListenerView<'_, F::Backend> {
         let routes = self.routes.iter().map(|route| route.backends.as_slice());
@@ -254,7 +280,8 @@ impl<F: SettingsTypes> TcpListener<F> {
             address: &self.address,
             port: self.port.unwrap_or_default(),
             is_captured: self.names.is_captured(),
-            backends: iter::once(self.backends.as_slice()).chain(routes).collect(),
+            backends: L4Site::backend_sets(&self.sites, &self.backends).chain(routes).collect(),
+            site_count: self.sites.len(),
         }
     }
 }

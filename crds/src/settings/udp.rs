@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
-    CaptureFields, ConnectionLog, L4BalanceAlgorithm, SettingsTypes, TrafficDistribution, check_types,
-    is_default, is_zero, loopback,
+    CaptureFields, ConnectionLog, L4BalanceAlgorithm, L4Site, MAX_SITES, SettingsTypes, TrafficDistribution,
+    check_types, is_default, is_zero, loopback,
 };
 use crate::{
     listener::{ListenerKind, ListenerView},
@@ -25,14 +25,18 @@ const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// A local address whose UDP datagrams are proxied to backends.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", bound = "")]
-#[schemars(bound = "", rename = "UdpListener", transform = |schema: &mut Schema| F::require_fields(schema, &["port", "backends"]), extend("x-kubernetes-validations" = [schema::no_address_when_intercepting_rule(), schema::service_excludes_hostnames_rule(), json!({
+#[schemars(bound = "", rename = "UdpListener", transform = |schema: &mut Schema| F::require_fields(schema, &["port"]), extend("x-kubernetes-validations" = [schema::no_address_when_intercepting_rule(), schema::service_excludes_hostnames_rule(), json!({
     "rule": "has(self.port) != has(self.service)",
     "message": "port is required, unless service is set, which includes a port",
     "refusedIf": "not exactly one of `port` and `service` is set",
 }), json!({
-    "rule": "has(self.backends) || has(self.service) || has(self.hostnames)",
-    "message": "backends is required unless service or hostnames is set",
-    "refusedIf": "none of `backends`, `service` and `hostnames` is set",
+    "rule": "!has(self.sites) || !has(self.backends) || size(self.backends) == 0",
+    "message": "backends cannot be used with sites: move the backends into a site",
+    "refusedIf": "both `backends` and `sites` are set",
+}), json!({
+    "rule": "has(self.backends) || has(self.sites) || has(self.service) || has(self.hostnames)",
+    "message": "sites or backends is required unless service or hostnames is set",
+    "refusedIf": "none of `backends`, `sites`, `service` and `hostnames` is set",
 }), check_types::rule_rejecting_tcp_only_health_checks()]))]
 pub struct UdpListener<F: SettingsTypes> {
     /// Name of the listener in logs, metrics and errors.
@@ -57,6 +61,15 @@ pub struct UdpListener<F: SettingsTypes> {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = F::MAX_BACKEND_SOURCES), extend("x-kubernetes-list-type" = "atomic"))]
     pub backends: Vec<F::Backend>,
+
+    /// Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
+    /// sessions. Set `health` too, so that the sidecar can tell when a site is down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(min = F::MIN_SITES_AND_ROUTES, max = MAX_SITES),
+        extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"])
+    )]
+    pub sites: Vec<L4Site<F>>,
 
     /// Active health checks for each backend: a datagram, or a TCP or HTTP check on `port`. Disabled by
     /// default. UDP alone does not reveal whether a server is listening.
@@ -110,6 +123,7 @@ impl<F: SettingsTypes> UdpListener<F> {
             address: loopback(),
             port,
             backends,
+            sites: Vec::new(),
             health: None,
             settings: UdpSettings::default(),
         }
@@ -117,6 +131,11 @@ impl<F: SettingsTypes> UdpListener<F> {
 
     pub fn socket_address(&self) -> Address {
         self.address.with_port(self.port)
+    }
+
+    /// Returns every list of backends: the listener's own, and those of its sites.
+    pub fn backend_sets_mut(&mut self) -> impl Iterator<Item = &mut Vec<F::Backend>> {
+        [&mut self.backends].into_iter().chain(self.sites.iter_mut().map(|site| &mut site.backends))
     }
 
     /// Returns a view of this listener, given its index among the UDP listeners.
@@ -128,7 +147,8 @@ impl<F: SettingsTypes> UdpListener<F> {
             address: &self.address,
             port: self.port,
             is_captured: self.names.is_captured(),
-            backends: vec![&self.backends],
+            backends: L4Site::backend_sets(&self.sites, &self.backends).collect(),
+            site_count: self.sites.len(),
         }
     }
 }

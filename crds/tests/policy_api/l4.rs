@@ -48,6 +48,23 @@ async fn rejects_invalid_l4_listeners() -> anyhow::Result<()> {
     };
     let cases = [
         ("no backends", tcp_policy("backends: []"), "backends or routes are required"),
+        (
+            "sites and backends",
+            udp_policy(&format!("sites: [{{name: a, {BACKENDS}}}], {BACKENDS}")),
+            "backends cannot be used with sites",
+        ),
+        (
+            "reserved site name",
+            tcp_policy(&format!("sites: [{{name: all, {BACKENDS}}}]")),
+            "is reserved for listeners",
+        ),
+        (
+            "identity for addresses in a site",
+            tcp_policy(
+                "sites: [{name: a, backends: [{addresses: ['10.0.0.1:80']}]}], backendTls: {identity: {}}",
+            ),
+            "backendTls.identity.accounts is required",
+        ),
         ("no backends and no routes", tcp_policy("routes: []"), "spec.tcp[0].routes"),
         (
             "routes with TLS termination",

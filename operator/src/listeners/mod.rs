@@ -7,9 +7,10 @@ mod secrets;
 mod tls;
 
 use crds::{
-    config::{AwsCredentials, CapturedName, HttpListener, Site, TcpListener, TcpRoute, UdpListener},
+    config::{AwsCredentials, CapturedName, HttpListener, L4Site, Site, TcpListener, TcpRoute, UdpListener},
     policy::{
-        AwsCredentialsSpec, HttpListenerSpec, SiteSpec, TcpListenerSpec, TcpRouteSpec, UdpListenerSpec,
+        AwsCredentialsSpec, HttpListenerSpec, L4SiteSpec, SiteSpec, TcpListenerSpec, TcpRouteSpec,
+        UdpListenerSpec,
     },
 };
 pub(crate) use secrets::{SecretKeys, SecretRefs};
@@ -77,6 +78,7 @@ impl<'a> ListenerConverter<'a> {
             backends: Vec::new(),
         };
         let secrets = &mut self.secrets;
+        let backends = listener.view(0).backends.concat();
         TcpListener {
             name: listener.name.clone(),
             names: CapturedName::default(),
@@ -85,10 +87,11 @@ impl<'a> ListenerConverter<'a> {
             tls: listener.tls.as_ref().map(|tls| tls::convert_tcp_listener_tls(tls, secrets)),
             routes: listener.routes.iter().map(route).collect(),
             backends: Vec::new(),
+            sites: listener.sites.iter().map(convert_l4_site).collect(),
             backend_tls: listener
                 .backend_tls
                 .as_ref()
-                .map(|tls| tls::convert_tcp_backend_tls(tls, &listener.backends, self.namespace, secrets)),
+                .map(|tls| tls::convert_tcp_backend_tls(tls, &backends, self.namespace, secrets)),
             health: checks::convert_server_check(&listener.health, secrets),
             settings: listener.settings.clone(),
         }
@@ -101,6 +104,7 @@ impl<'a> ListenerConverter<'a> {
             address: listener.address.clone(),
             port: listener.port,
             backends: Vec::new(),
+            sites: listener.sites.iter().map(convert_l4_site).collect(),
             health: listener
                 .health
                 .as_ref()
@@ -108,4 +112,8 @@ impl<'a> ListenerConverter<'a> {
             settings: listener.settings.clone(),
         }
     }
+}
+
+fn convert_l4_site(site: &L4SiteSpec) -> L4Site {
+    L4Site { name: site.name.clone(), backends: Vec::new() }
 }

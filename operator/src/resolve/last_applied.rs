@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crds::config::{BackendSource, SidecarConfig, WeightedSource};
+use crds::config::{BackendSource, L4Site, SidecarConfig, WeightedSource};
 
 /// Describes the backends that were kept from the last applied configuration because their references no
 /// longer resolve.
@@ -46,6 +46,7 @@ pub(crate) fn restore_last_applied_backends(
             continue;
         };
         let location = format!("listener {}", listener.name);
+        retained.restore_sites(&location, &mut listener.sites, &previous.sites, &permitted);
         retained.restore_if_unresolved(location, &mut listener.backends, &previous.backends, &permitted);
         for route in &mut listener.routes {
             let location = format!("route {} of listener {}", route.name, listener.name);
@@ -59,12 +60,29 @@ pub(crate) fn restore_last_applied_backends(
             continue;
         };
         let location = format!("listener {}", listener.name);
+        retained.restore_sites(&location, &mut listener.sites, &previous.sites, &permitted);
         retained.restore_if_unresolved(location, &mut listener.backends, &previous.backends, &permitted);
     }
     retained
 }
 
 impl RetainedBackends {
+    /// Restores the backends of each site of a TCP or UDP listener that has unresolved references.
+    fn restore_sites(
+        &mut self,
+        listener: &str,
+        current: &mut [L4Site],
+        previous: &[L4Site],
+        permitted: impl Fn(&str) -> bool,
+    ) {
+        for site in current {
+            if let Some(previous) = previous.iter().find(|previous| previous.name == site.name) {
+                let location = format!("site {} of {listener}", site.name);
+                self.restore_if_unresolved(location, &mut site.backends, &previous.backends, &permitted);
+            }
+        }
+    }
+
     /// Replaces `current` with `previous` if it has unresolved references.
     fn restore_if_unresolved(
         &mut self,

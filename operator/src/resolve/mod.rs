@@ -10,7 +10,7 @@ pub(crate) mod routes;
 pub(crate) mod service;
 pub(crate) mod validate;
 
-use std::{collections::BTreeSet, iter};
+use std::collections::BTreeSet;
 
 use crds::{
     config::{
@@ -214,6 +214,9 @@ impl<'a> PolicyResolver<'a> {
         for (route, spec) in listener.routes.iter_mut().zip(&spec.routes) {
             route.backends = self.resolve_backends(&spec.backends, &listener_view);
         }
+        for (site, spec) in listener.sites.iter_mut().zip(&spec.sites) {
+            site.backends = self.resolve_backends(&spec.backends, &listener_view);
+        }
         listener.backends = self.resolve_backends(&spec.backends, &listener_view);
         self.apply_service_settings_to_tcp(spec, &mut listener);
         Some(listener)
@@ -229,6 +232,9 @@ impl<'a> PolicyResolver<'a> {
             (listener.names, listener.port) =
                 self.resolve_captured_endpoint(&spec.name, &spec.names, spec.port, Transport::Udp)?;
             RouteResolver::new(self, routes).reject_non_http_routes(&spec.names);
+        }
+        for (site, site_spec) in listener.sites.iter_mut().zip(&spec.sites) {
+            site.backends = self.resolve_backends(&site_spec.backends, &spec.view(0));
         }
         listener.backends = self.resolve_backends(&spec.backends, &spec.view(0));
         self.apply_service_settings_to_udp(spec, &mut listener);
@@ -561,8 +567,7 @@ impl<'a> PolicyResolver<'a> {
                 // Assume that an HTTP check on a separate port also tests for a database role. For example,
                 // Patroni's status endpoint distinguishes the primary from replicas.
                 || health.http.is_some() && health.schedule.port.is_some());
-        let routed = listener.routes.iter_mut().map(|route| &mut route.backends);
-        for backends in iter::once(&mut listener.backends).chain(routed) {
+        for backends in listener.backend_sets_mut() {
             self.apply_service_settings(&spec.name, &spec.names, sets_balance, backends);
             if checks_role {
                 // The health check tests for a database role, so do not fall back to the cluster IP. Through
@@ -575,7 +580,9 @@ impl<'a> PolicyResolver<'a> {
 
     fn apply_service_settings_to_udp(&mut self, spec: &UdpListenerSpec, listener: &mut UdpListener) {
         let sets_balance = overrides_session_affinity(listener.settings.balance);
-        self.apply_service_settings(&spec.name, &spec.names, sets_balance, &mut listener.backends);
+        for backends in listener.backend_sets_mut() {
+            self.apply_service_settings(&spec.name, &spec.names, sets_balance, backends);
+        }
     }
 
     /// Applies the backend Services' session affinity and traffic policy, so that a Service routed through

@@ -4,8 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use crds::config::{
-    BackendTls, ConnectionLog, HttpListener, ListenerTls, ServerCheck, TcpListener, TcpProtocol, UdpListener,
-    WeightedSource,
+    BackendTls, ConnectionLog, HttpListener, L4Site, ListenerTls, ServerCheck, TcpListener, TcpProtocol,
+    UdpListener, WeightedSource,
 };
 use futures::future::join_all;
 use sidecar_core::{
@@ -148,12 +148,9 @@ impl ListenerBuilder<'_> {
         let settings = listener.tls.as_ref().map(|tls| &tls.settings);
         let tls = self.tls_server(settings, if postgres { postgres::ALPN } else { &[] }, problems);
         let settings = listener.backend_tls.as_ref().map(|tls| &tls.settings);
-        let backends = SiteInput {
-            name: ALL_BACKENDS.to_owned(),
-            tls: self.tls_client("backendTls", settings, TlsStartMode::for_listener(listener), problems),
-            protocol: None,
-            backends: self.subscribe_backends(endpoint, &listener.backends),
-        };
+        let backend_tls =
+            self.tls_client("backendTls", settings, TlsStartMode::for_listener(listener), problems);
+        let sites = self.l4_sites(endpoint, &listener.sites, &listener.backends, backend_tls.as_ref());
         let routes = listener.routes.iter().map(|route| SiteInput {
             name: route.name.clone(),
             tls: None,
@@ -166,7 +163,7 @@ impl ListenerBuilder<'_> {
         l4::TcpListenerParts {
             tls,
             access_log,
-            default_backends: backends,
+            sites,
             route_backends: routes,
             health_check_tls,
             health_checks: self.health_checks.clone(),
@@ -182,14 +179,32 @@ impl ListenerBuilder<'_> {
         let access_log = self.access_logger(listener.settings.access_log.as_ref());
         let health_check_tls =
             listener.health.as_ref().and_then(|check| self.prepare_health_check(check, problems));
-        let backends = self.subscribe_backends(endpoint, &listener.backends);
-        let backends = SiteInput { name: ALL_BACKENDS.to_owned(), tls: None, protocol: None, backends };
+        let sites = self.l4_sites(endpoint, &listener.sites, &listener.backends, None);
         l4::UdpListenerParts {
             access_log,
-            backends,
+            sites,
             health_check_tls,
             health_checks: self.health_checks.clone(),
         }
+    }
+
+    /// Subscribes to the sites of a TCP or UDP listener. Without sites, `backends` forms the only one.
+    fn l4_sites(
+        &mut self,
+        endpoint: &ListenerEndpoint,
+        sites: &[L4Site],
+        backends: &[WeightedSource],
+        tls: Option<&Arc<TlsClient>>,
+    ) -> Vec<SiteInput> {
+        let named = sites.iter().map(|site| (site.name.as_str(), site.backends.as_slice()));
+        let groups = sites.is_empty().then_some((ALL_BACKENDS, backends)).into_iter().chain(named);
+        let subscribe = |(name, sources): (&str, &[WeightedSource])| SiteInput {
+            name: name.to_owned(),
+            tls: tls.cloned(),
+            protocol: None,
+            backends: self.subscribe_backends(endpoint, sources),
+        };
+        groups.map(subscribe).collect()
     }
 
     fn access_logger(&self, settings: Option<&ConnectionLog>) -> Option<Arc<l4::ConnectionLogger>> {

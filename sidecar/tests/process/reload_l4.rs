@@ -104,6 +104,7 @@ fn tcp_config_changes_drop_no_connections() {
         ("balance", json!("TwoChoices")),
         ("balance", json!("Random")),
         ("balance", json!("SourceHash")),
+        ("sites", json!([{"name": "main", "backends": [{"addresses": [two]}]}])),
         ("slowStart", json!("10s")),
         ("trafficDistribution", json!("None")),
         ("health", json!({"interval": "100ms", "jitterPercent": 1, "timeout": "1s", "panic": true})),
@@ -146,6 +147,9 @@ fn tcp_config_changes_drop_no_connections() {
         let checks_role = ["postgres", "redis"].iter().any(|protocol| value[protocol]["role"].is_string());
         fixture.config = base_config.clone();
         let value_text = value.to_string();
+        if field == "sites" {
+            fixture.config["tcp"][0].as_object_mut().unwrap().remove("backends");
+        }
         fixture.config["tcp"][0][field] = value;
         changed.insert(field.to_owned());
         fixture.apply_config();
@@ -255,6 +259,7 @@ fn udp_config_changes_drop_no_sessions() {
         ("health", json!({"udp": {"send": "a", "expect": "a"}})),
         ("health", json!({"udp": {"sendHex": "00", "expectHex": "00"}})),
         ("health", json!({"udp": {"send": "a", "expect": "b"}})),
+        ("sites", json!([{"name": "main", "backends": [{"addresses": [two]}]}])),
         ("sessionTimeout", json!("10s")),
         ("maxSessions", json!(10)),
         ("accessLog", json!({"format": "Text"})),
@@ -262,6 +267,9 @@ fn udp_config_changes_drop_no_sessions() {
     assert_eq!(changed_health_fields(&changes)["udp"], schema_fields::<UdpCheck>(&[]));
     for (round, (field, value)) in (1u8..).zip(changes) {
         fixture.config = base_config.clone();
+        if field == "sites" {
+            fixture.config["udp"][0].as_object_mut().unwrap().remove("backends");
+        }
         fixture.config["udp"][0][field] = value;
         changed.insert(field.to_owned());
         fixture.apply_config();

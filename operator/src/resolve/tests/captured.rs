@@ -43,6 +43,20 @@ fn captured_name_is_default_backend() {
     assert_eq!(summary(2), json!(["later.shop.svc.cluster.local", 80, {"addresses": ["10.0.0.1:80"]}]));
 }
 
+#[test]
+fn sites_replace_default_backend() {
+    let index = Index::default();
+    testing::add_service(&index, "shop", "db", &[("sql", 5432)]);
+    let service = json!({"name": "db", "port": "sql"});
+    let standby = json!({"name": "standby", "backends": [{"addresses": ["10.0.0.1:5432"]}]});
+    let sites = json!([{"name": "main", "backends": [{"service": service}]}, standby]);
+    let resolved = resolve_tcp_listeners(&index, json!([{"name": "a", "service": service, "sites": sites}]));
+    let listener = serde_json::to_value(&resolved.config.tcp[0]).unwrap();
+    assert_eq!((listener.get("backends"), &listener["sites"][1]), (None, &standby));
+    assert_eq!(listener["sites"][0]["backends"][0]["service"]["portName"], "sql");
+    assert_eq!(resolved.endpoint_slice_namespaces, ["shop".to_owned()].into());
+}
+
 /// Returns the port and the target ports of a listener that captures this port of the Service `db`.
 fn captured_ports(index: &Index, port: u16) -> (u16, Vec<u16>) {
     let resolution =

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use crds::{
     config::{
-        BackendSource, L4BalanceAlgorithm, PlainTextPolicy, ServerCheck, TCP_CHECK_TYPES, TcpListener,
-        TcpSettings, UDP_CHECK_TYPES, UdpCheck, UdpListener, join_with_or,
+        BackendSource, L4BalanceAlgorithm, L4Site, PlainTextPolicy, ServerCheck, TCP_CHECK_TYPES,
+        TcpListener, TcpSettings, UDP_CHECK_TYPES, UdpCheck, UdpListener, WeightedSource, join_with_or,
     },
     units::Address,
 };
@@ -46,11 +46,37 @@ pub(super) fn check_tcp_listener(listener: &TcpListener, scope: &mut FieldScope<
         check_nonzero(user, &mut scope.field("timeouts.user"));
     }
     check_rebalance(settings, scope);
-    check_backends(&listener.backends, listener.view(0).address_causing_proxy_loop().as_ref(), scope);
+    let listen_address = listener.view(0).address_causing_proxy_loop();
+    check_sites(&listener.sites, &listener.backends, scope, |backends, scope| {
+        check_backends(backends, listen_address.as_ref(), scope);
+    });
+}
+
+/// Validates a listener's sites, and calls `check_set` for each of its backend sets.
+fn check_sites(
+    sites: &[L4Site],
+    backends: &[WeightedSource],
+    scope: &mut FieldScope<'_>,
+    check_set: impl Fn(&[WeightedSource], &mut FieldScope<'_>),
+) {
+    if !sites.is_empty() && !backends.is_empty() {
+        scope.field("backends").report("cannot be combined with sites", "move the backends into a site");
+    }
+    check_set(backends, scope);
+    let mut names = HashMap::new();
+    for (index, site) in sites.iter().enumerate() {
+        let mut scope = scope.list_item("sites", index);
+        check_unique_name(&site.name, "site", &mut names, &mut scope);
+        if site.name == DEFAULT_ROUTE_NAME {
+            let message = format!("{DEFAULT_ROUTE_NAME:?} is reserved for listeners without sites");
+            scope.field("name").report(message, "rename the site");
+        }
+        check_set(&site.backends, &mut scope);
+    }
 }
 
 fn check_sni_routes(listener: &TcpListener, scope: &mut FieldScope<'_>) {
-    if listener.routes.is_empty() && listener.backends.is_empty() {
+    if listener.routes.is_empty() && !listener.has_default_backends() {
         scope.field("backends").report("no backends are configured", "add at least one backend source");
     }
     let incompatible = [
@@ -91,8 +117,18 @@ pub(super) fn check_udp_listener(listener: &UdpListener, scope: &mut FieldScope<
         check_health_transport(check, UDP_CHECK_TYPES, "tcp", scope);
     }
     check_nonzero(listener.settings.session_timeout, &mut scope.field("sessionTimeout"));
-    check_backends(&listener.backends, listener.view(0).address_causing_proxy_loop().as_ref(), scope);
-    for (index, backend) in listener.backends.iter().enumerate() {
+    if listener.backends.is_empty() && listener.sites.is_empty() {
+        scope.field("backends").report("no backends are configured", "add at least one backend source");
+    }
+    let listen_address = listener.view(0).address_causing_proxy_loop();
+    check_sites(&listener.sites, &listener.backends, scope, |backends, scope| {
+        check_backends(backends, listen_address.as_ref(), scope);
+        check_no_unix_sockets(backends, scope);
+    });
+}
+
+fn check_no_unix_sockets(backends: &[WeightedSource], scope: &mut FieldScope<'_>) {
+    for (index, backend) in backends.iter().enumerate() {
         let is_unix = |address: &Address| address.ip().is_none();
         let BackendSource::Addresses(patterns) = &backend.source else { continue };
         let patterns = patterns.iter().enumerate();

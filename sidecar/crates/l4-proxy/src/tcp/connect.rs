@@ -70,6 +70,12 @@ impl TriedBackends {
         self.backends.last()
     }
 
+    /// Returns `true` if `next` is in another site than the last backend, and that site is not known to be down.
+    fn would_leave_live_site(&self, next: &Backend<BackendCounters>) -> bool {
+        let Some(last) = self.last().filter(|last| last.site != next.site) else { return false };
+        self.backends.iter().any(|tried| tried.site == last.site && !tried.health().is_down())
+    }
+
     /// Returns the total number of attempts.
     pub(super) fn attempt_count(&self) -> u32 {
         self.attempts
@@ -145,6 +151,14 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         loop {
             if remaining > 0 {
                 match self.pick_backend(client, attempts.is_empty()).await {
+                    // A slow connect is no reason to fail over, so wait for the pending attempts.
+                    Ok(in_flight)
+                        if !attempts.is_empty() && self.tried.would_leave_live_site(in_flight.backend()) =>
+                    {
+                        drop(in_flight);
+                        self.worker.queue.wake_one();
+                        self.tried.last().into_iter().for_each(|slow| slow.trigger_check());
+                    }
                     Ok(in_flight) => {
                         remaining -= 1;
                         self.tried.attempts += 1;

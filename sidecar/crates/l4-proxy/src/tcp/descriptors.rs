@@ -42,6 +42,14 @@ crds::metrics! {
     pub(super) BACKEND_CONNECTIONS: Gauge = "sidecar_tcp_backend_connections", BACKEND_LABELS,
         "Connections to the backend that are open or being opened",
         "When a server runs out of connections, or to spot uneven load";
+
+    pub(super) SERVING_SITE: Gauge = "sidecar_tcp_serving_site", &["listener", "site"],
+        "Zero-based failover position of the site that receives new traffic, for a listener with `sites`",
+        "A value above 0 means that the first site is down and traffic has failed over";
+
+    pub(super) FAILOVERS: Counter = "sidecar_tcp_failovers", &["listener"],
+        "Number of times traffic moved to another site, including failbacks to the first one",
+        "To detect past failovers and flapping sites";
 }
 
 pub(super) static BACKEND_HEALTH_METRICS: HealthMetrics =

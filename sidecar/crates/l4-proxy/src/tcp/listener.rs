@@ -35,8 +35,8 @@ use crate::ConnectionLogger;
 pub struct TcpListenerParts {
     pub tls: Option<Arc<TlsServer>>,
     pub access_log: Option<Arc<ConnectionLogger>>,
-    /// Default backends, for clients that match no route.
-    pub default_backends: SiteInput,
+    /// The sites for clients that match no route, in failover order.
+    pub sites: Vec<SiteInput>,
     /// The backends of each route, identified by route name.
     pub route_backends: Vec<SiteInput>,
     /// TLS client for health checks, overriding the one used for the backends.
@@ -46,10 +46,9 @@ pub struct TcpListenerParts {
 }
 
 impl TcpListenerParts {
-    /// Returns the backend group of each route, and the default group if the listener has default backends.
+    /// Returns the backend group of each route, and the sites if the listener has default backends.
     fn backend_groups(&self, config: &config::TcpListener) -> impl Iterator<Item = &SiteInput> {
-        let default_site = (!config.backends.is_empty()).then_some(&self.default_backends);
-        default_site.into_iter().chain(&self.route_backends)
+        self.sites.iter().filter(|_| config.has_default_backends()).chain(&self.route_backends)
     }
 }
 
@@ -94,7 +93,7 @@ impl TcpListener {
             &config.name,
             &parts.health_checks,
             default_balancer_config(config, &rules),
-            vec![parts.default_backends],
+            parts.sites,
         );
         let routes = SniRouteManager::new(config, parts.health_checks, &rules, parts.route_backends);
         let queue = Arc::<WaitQueue>::default();
@@ -203,11 +202,7 @@ impl ReloadableState {
         let now = Instant::now();
         let rules = BalancerConfig::for_tcp(config, parts.health_check_tls);
         self.settings.store(Arc::new(settings));
-        self.balancer.update_with_deadline(
-            default_balancer_config(config, &rules),
-            vec![parts.default_backends],
-            now,
-        );
+        self.balancer.update_with_deadline(default_balancer_config(config, &rules), parts.sites, now);
         self.routes.update(config, &rules, parts.route_backends, now);
     }
 }
@@ -220,6 +215,6 @@ fn set_keepalive(socket: &ListenSocket, settings: &ConnectionSettings) {
 /// Returns the balancer configuration for the listener's default backends. If the listener only defines
 /// routes, the configuration allows an empty backend list.
 fn default_balancer_config(config: &config::TcpListener, rules: &BalancerConfig) -> BalancerConfig {
-    let has_only_routes = config.backends.is_empty() && !config.routes.is_empty();
+    let has_only_routes = !config.has_default_backends() && !config.routes.is_empty();
     rules.clone().with_no_live_backend_allowed(has_only_routes)
 }

@@ -23,7 +23,7 @@ use super::{
     queue::WaitQueue,
     routes::SniRoutes,
 };
-use crate::labels::labeled_backends;
+use crate::labels::{encode_sites, labeled_backends};
 
 /// The metrics of one TCP listener. Scrapes include them until this value is dropped.
 pub struct ListenerMetrics {
@@ -72,6 +72,8 @@ pub(crate) fn metric_group() -> MetricGroup {
         &descriptors::QUEUED_CLIENTS,
         &descriptors::FAILED_CONNECTIONS,
         &descriptors::CONNECTION_DURATION,
+        &descriptors::SERVING_SITE,
+        &descriptors::FAILOVERS,
     ]
     .into_iter();
     let backends = BACKEND_METRICS
@@ -133,15 +135,16 @@ impl ListenerSeries for ListenerMetrics {
             (&*listener.name, listener.workers.iter().map(|worker| &worker.connection_durations))
         });
         encode_durations(encoder, &descriptors::CONNECTION_DURATION, durations)?;
-        let pickers = listeners
-            .iter()
-            .flat_map(|listener| listener.pickers().into_iter().map(|picker| (&*listener.name, picker)));
-        let pickers: Vec<_> = pickers.collect();
-        backends::encode(
-            encoder,
-            &BACKEND_METRICS,
-            &descriptors::BACKEND_HEALTH_METRICS,
-            &labeled_backends(&pickers),
-        )
+        let mut site_pickers = Vec::new();
+        let mut route_pickers = Vec::new();
+        for listener in listeners {
+            let mut pickers = listener.pickers().into_iter().map(|picker| (&*listener.name, picker));
+            site_pickers.extend(pickers.next());
+            route_pickers.extend(pickers);
+        }
+        encode_sites(encoder, &descriptors::SERVING_SITE, &descriptors::FAILOVERS, &site_pickers)?;
+        let mut labeled = labeled_backends(&site_pickers, "site");
+        labeled.extend(labeled_backends(&route_pickers, "route"));
+        backends::encode(encoder, &BACKEND_METRICS, &descriptors::BACKEND_HEALTH_METRICS, &labeled)
     }
 }

@@ -93,7 +93,7 @@ impl SniRouteManager {
             entries.push(state.route.clone());
             states.insert(name, state);
         }
-        let has_default = !config.backends.is_empty();
+        let has_default = config.has_default_backends();
         self.routes.send_replace(Arc::new(SniRoutes {
             matcher: ServerNameMatcher::new(&config.routes),
             entries,

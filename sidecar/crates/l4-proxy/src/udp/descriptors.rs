@@ -48,6 +48,14 @@ crds::metrics! {
     pub(super) BACKEND_UNREACHABLE_ERRORS: Counter = "sidecar_udp_backend_refused", BACKEND_LABELS,
         "Times a session found the backend's port closed or its host unreachable; the session then moves to another backend",
         "When a backend is down: each increment means at least one lost datagram";
+
+    pub(super) SERVING_SITE: Gauge = "sidecar_udp_serving_site", &["listener", "site"],
+        "Zero-based failover position of the site that receives new traffic, for a listener with `sites`",
+        "A value above 0 means that the first site is down and traffic has failed over";
+
+    pub(super) FAILOVERS: Counter = "sidecar_udp_failovers", &["listener"],
+        "Number of times traffic moved to another site, including failbacks to the first one",
+        "To detect past failovers and flapping sites";
 }
 
 pub(super) static BACKEND_HEALTH_METRICS: HealthMetrics =

@@ -28,7 +28,8 @@ const RECENT_TRAFFIC_WINDOW: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct UdpListenerParts {
     pub access_log: Option<Arc<ConnectionLogger>>,
-    pub backends: SiteInput,
+    /// The sites in failover order.
+    pub sites: Vec<SiteInput>,
     /// TLS client for HTTP health checks.
     pub health_check_tls: Option<Arc<TlsClient>>,
     /// Health checks, shared by all listeners.
@@ -74,7 +75,7 @@ impl UdpListener {
         })?;
         let address = Address::from(address);
         let rules = BalancerConfig::for_udp(config, parts.health_check_tls);
-        let balancer = Balancer::start(&config.name, &parts.health_checks, rules, vec![parts.backends]);
+        let balancer = Balancer::start(&config.name, &parts.health_checks, rules, parts.sites);
         let limit = SessionLimit::new(handles.len());
         let listener_metrics = Arc::new(ListenerMetrics {
             name: config.name.clone(),
@@ -144,7 +145,7 @@ impl UdpListener {
     pub fn update(&self, config: &config::UdpListener, parts: UdpListenerParts) {
         self.access_log.store(parts.access_log);
         self.settings.send_replace(config.into());
-        self.balancer.update(BalancerConfig::for_udp(config, parts.health_check_tls), vec![parts.backends]);
+        self.balancer.update(BalancerConfig::for_udp(config, parts.health_check_tls), parts.sites);
     }
 
     /// Returns the number of open sessions.

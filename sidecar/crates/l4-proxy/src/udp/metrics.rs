@@ -22,7 +22,7 @@ use sidecar_core::{
 use tokio::sync::watch;
 
 use super::{descriptors, send::SendStats, session_limit::SessionLimit};
-use crate::labels::labeled_backends;
+use crate::labels::{encode_sites, labeled_backends};
 
 /// Why a datagram was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,6 +156,8 @@ pub(crate) fn metric_group() -> MetricGroup {
             &descriptors::OPEN_SESSIONS,
             &descriptors::EVICTED_SESSIONS,
             &descriptors::DROPPED_DATAGRAMS,
+            &descriptors::SERVING_SITE,
+            &descriptors::FAILOVERS,
         ]
         .into_iter()
         .chain(backends)
@@ -221,11 +223,12 @@ impl ListenerSeries for ListenerMetrics {
         )?;
         let pickers: Vec<_> =
             listeners.iter().map(|listener| (&*listener.name, listener.picker.borrow().clone())).collect();
+        encode_sites(encoder, &descriptors::SERVING_SITE, &descriptors::FAILOVERS, &pickers)?;
         backends::encode(
             encoder,
             &BACKEND_METRICS,
             &descriptors::BACKEND_HEALTH_METRICS,
-            &labeled_backends(&pickers),
+            &labeled_backends(&pickers, "site"),
         )
     }
 }

@@ -68,6 +68,19 @@ async fn blackhole_is_bypassed_before_connect_timeout() {
 }
 
 #[tokio::test]
+async fn slow_connect_fails_over_only_after_timeout() {
+    let (blackhole, _backlog) = blackhole_address().await;
+    let standby = EchoBackend::start(b'b').await;
+    let site = |name: &str, address| json!({"name": name, "backends": [{"addresses": [address]}]});
+    let sites = [site("main", blackhole), site("standby", standby.address)];
+    let overrides = json!({"sites": sites, "health": {"enabled": false}, "timeouts": {"connect": "1500ms"}});
+    let sidecar = TcpSidecar::start(overrides, &[]).await;
+    let start = Instant::now();
+    assert_eq!(sidecar.connect_and_greet().await.1, b'b');
+    assert!(start.elapsed() >= Duration::from_millis(1500), "{:?}", start.elapsed());
+}
+
+#[tokio::test]
 async fn slow_connect_triggers_immediate_health_check() {
     let (blackhole, _socket) = listen_without_accepting();
     let backend = EchoBackend::start(b'a').await;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crds::config::{BackendSource, TcpListener as Config};
+use crds::config::{BackendSource, TcpListener as Config, WeightedSource};
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use sidecar_core::{
@@ -142,23 +142,29 @@ fn listener_parts(
     let tls = client.map(Arc::new);
     let backends = SiteInput { name: "all".into(), backends: backends_rx.clone(), tls, protocol: None };
     let access = config.settings.access_log.as_ref().map(|log| Arc::new(ConnectionLogger::new(log, lines)));
-    let routes = config.routes.iter().map(|route| {
-        let patterns = route.backends.iter().flat_map(|backend| match &backend.source {
-            BackendSource::Addresses(patterns) => patterns.as_slice(),
-            _ => &[],
-        });
-        let addresses: Vec<_> = patterns.map(|pattern| pattern.to_string().parse().unwrap()).collect();
-        let backends = watch::channel(backend_set(&addresses)).1;
-        SiteInput { name: route.name.clone(), backends, tls: None, protocol: None }
-    });
-    let routes = routes.collect();
+    let routes = config.routes.iter().map(|route| static_site(&route.name, &route.backends)).collect();
+    let sites: Vec<_> = config.sites.iter().map(|site| static_site(&site.name, &site.backends)).collect();
     TcpListenerParts {
         tls: server.map(Arc::new),
         access_log: access,
-        default_backends: backends,
+        sites: if sites.is_empty() { vec![backends] } else { sites },
         route_backends: routes,
         health_check_tls: None,
         health_checks: HealthChecks::default(),
+    }
+}
+
+fn static_site(name: &str, sources: &[WeightedSource]) -> SiteInput {
+    let patterns = sources.iter().flat_map(|backend| match &backend.source {
+        BackendSource::Addresses(patterns) => patterns.as_slice(),
+        _ => &[],
+    });
+    let addresses: Vec<_> = patterns.map(|pattern| pattern.to_string().parse().unwrap()).collect();
+    SiteInput {
+        name: name.to_owned(),
+        backends: watch::channel(backend_set(&addresses)).1,
+        tls: None,
+        protocol: None,
     }
 }
 

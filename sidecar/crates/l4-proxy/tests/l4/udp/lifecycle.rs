@@ -342,7 +342,7 @@ async fn address_in_use_error_suggests_fix() {
         SiteInput { name: "all".to_owned(), backends: backends_tx.subscribe(), tls: None, protocol: None };
     let parts = UdpListenerParts {
         access_log: None,
-        backends,
+        sites: vec![backends],
         health_check_tls: None,
         health_checks: HealthChecks::default(),
     };

@@ -120,7 +120,7 @@ fn listener_parts(
     let access = config.settings.access_log.as_ref().map(|log| Arc::new(ConnectionLogger::new(log, lines)));
     UdpListenerParts {
         access_log: access,
-        backends,
+        sites: vec![backends],
         health_check_tls: None,
         health_checks: HealthChecks::default(),
     }
