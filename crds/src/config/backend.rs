@@ -112,6 +112,10 @@ pub struct ServiceBackend {
     /// DNS records of a headless Service, used while its EndpointSlices are unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headless_dns: Option<DnsBackend>,
+    /// Set if the pod may lack permission to read the EndpointSlices. The sidecar then uses `clusterAddress`
+    /// or `headlessDns` without reporting a problem.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub endpoints_optional: bool,
 }
 
 impl WeightedSource {

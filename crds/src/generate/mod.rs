@@ -14,6 +14,14 @@ use crate::{config::SidecarConfig, policy::SidecarPolicy, units::ADDRESS_PATTERN
 /// A cluster policy's name must fit in a label value (63 characters) together with the prefix `cluster_`.
 const MAX_CLUSTER_POLICY_NAME_LEN: usize = 55;
 
+/// JSON pointers to the schemas whose CEL rules are checked only by the operator. A policy can hold so many of
+/// these values that the rules would exceed the API server's cost budget.
+const OPERATOR_CHECKED_POINTERS: [&str; 3] = [
+    "/properties/spec/properties/http/items/properties/routes/items/properties/backendRefs/items/properties/filters",
+    "/properties/spec/properties/tcp/items/properties/sites/items/properties/backends/items/properties/addresses",
+    "/properties/spec/properties/udp/items/properties/sites/items/properties/backends/items/properties/addresses",
+];
+
 /// Returns the SidecarPolicy CustomResourceDefinition as JSON.
 pub fn policy_crd() -> Result<Value, serde_json::Error> {
     let mut crd = policy_crd_with_defaults()?;
@@ -30,6 +38,12 @@ pub fn policy_crd_with_defaults() -> Result<Value, serde_json::Error> {
         "message": "a policy name must be at most 63 characters",
     }]);
     adapt_for_api_server(&mut crd);
+    for pointer in OPERATOR_CHECKED_POINTERS {
+        if let Some(items) = openapi_schema_mut(&mut crd).pointer_mut(pointer).map(|list| &mut list["items"])
+        {
+            remove_cel_rules(items);
+        }
+    }
     Ok(crd)
 }
 
@@ -62,6 +76,13 @@ pub fn cluster_policy_crd() -> Result<Value, serde_json::Error> {
 
 fn openapi_schema_mut(crd: &mut Value) -> &mut Value {
     &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+}
+
+fn remove_cel_rules(schema: &mut Value) {
+    if let Some(members) = schema.as_object_mut() {
+        members.remove("x-kubernetes-validations");
+        members.values_mut().for_each(remove_cel_rules);
+    }
 }
 
 /// Makes `namespace` required in Service references. The backend references of a route are exempt, because

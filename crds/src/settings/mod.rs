@@ -24,8 +24,10 @@ mod oidc;
 mod patterns;
 mod retries;
 mod route;
+mod route_cors;
 mod route_filter;
 mod route_match;
+mod route_session;
 mod route_validation;
 mod schedule;
 mod server_check;
@@ -85,6 +87,7 @@ pub use retries::{
 pub use route::{
     BackendRef, HttpRoute, MAX_BACKEND_REF_WEIGHT, MAX_MATCHES_PER_ROUTE, OnSiteDown, RouteTimeouts, SplitBy,
 };
+pub use route_cors::{CORS_ORIGIN_PATTERN, Cors, CorsOrigin};
 pub use route_filter::{
     Fraction, HeaderModifier, HeaderValue, MAX_MODIFIED_HEADERS, MirrorRef, PathModifier, PathModifierType,
     ROUTE_PATH_PATTERN, RedirectScheme, RequestMirror, RequestRedirect, RouteFilter, RouteFilterType,
@@ -93,6 +96,7 @@ pub use route_filter::{
 pub use route_match::{
     FieldMatch, FieldMatchType, HttpMethod, MAX_HEADER_OR_QUERY_MATCHES, PathMatch, PathMatchType, RouteMatch,
 };
+pub use route_session::{CookieLifetimeType, SessionCookie, SessionPersistence, SessionPersistenceType};
 pub use route_validation::ShadowedMatchDetector;
 pub use schedule::CheckSchedule;
 pub use server_check::*;

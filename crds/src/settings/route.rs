@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{
     MAX_SITES, PathMatchType, PathModifierType, RequestMirror, RetryPolicy, RouteFilter, RouteFilterType,
-    RouteMatch, default_weight, is_default,
+    RouteMatch, SessionPersistence, default_weight, is_default,
 };
 use crate::units::Duration;
 
@@ -16,16 +16,16 @@ pub const MAX_MATCHES_PER_ROUTE: u32 = 8;
 pub const MAX_BACKEND_REF_WEIGHT: u32 = 1_000_000;
 
 /// A routing rule. If several routes match, the most specific wins: exact path, then regular expression, then
-/// longest prefix, then method, then most headers, then most query parameters, then list order. A request
-/// that matches no route gets 404.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// longest prefix, then gRPC method, then method, then most headers, then most query parameters, then list
+/// order. A request that matches no route gets 404.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.filters) || !self.filters.exists(f, f.type == 'RequestRedirect') || !has(self.backendRefs)",
     "message": "backendRefs cannot be used with a RequestRedirect, which sends nothing to backends: remove one of them",
     "refusedIf": "`backendRefs` is set with a `RequestRedirect`",
 }), json!({
-    "rule": "!has(self.filters) || ['RequestHeaderModifier', 'ResponseHeaderModifier', 'RequestRedirect', 'URLRewrite'].all(t, self.filters.filter(f, f.type == t).size() < 2)",
+    "rule": "!has(self.filters) || ['RequestHeaderModifier', 'ResponseHeaderModifier', 'RequestRedirect', 'URLRewrite', 'CORS'].all(t, self.filters.filter(f, f.type == t).size() < 2)",
     "message": "a route must not have two filters of the same type: merge them into one",
     "refusedIf": "`filters` has two entries of the same type, other than `RequestMirror`",
 }), json!({
@@ -71,6 +71,10 @@ pub struct HttpRoute {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_by: Option<SplitBy>,
 
+    /// Keeps each client on one backend, by means of a cookie or header that the sidecar sets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_persistence: Option<SessionPersistence>,
+
     /// Timeouts for this route, overriding the listener's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeouts: RouteTimeouts,
@@ -94,20 +98,47 @@ impl HttpRoute {
         self.on_site_down.unwrap_or(default) == OnSiteDown::UseOthers
     }
 
-    /// Returns the route's request mirrors.
-    pub fn mirrors(&self) -> impl Iterator<Item = &RequestMirror> {
-        self.filters.iter().filter_map(|filter| filter.request_mirror.as_ref())
+    /// Returns the filters of the route, followed by those of each of its backends.
+    pub fn all_filters(&self) -> impl Iterator<Item = &RouteFilter> {
+        self.filters.iter().chain(self.backend_refs.iter().flat_map(|backend| &backend.filters))
     }
 
-    /// Validates the filter at `index`. If it is invalid, returns an error message and a suggested fix.
+    /// Returns the request mirrors of the route and of its backends.
+    pub fn mirrors(&self) -> impl Iterator<Item = &RequestMirror> {
+        self.all_filters().filter_map(|filter| filter.request_mirror.as_ref())
+    }
+
+    /// Like [`Self::mirrors`], for changing them.
+    pub fn mirrors_mut(&mut self) -> impl Iterator<Item = &mut RequestMirror> {
+        let of_backends = self.backend_refs.iter_mut().flat_map(|backend| &mut backend.filters);
+        self.filters.iter_mut().chain(of_backends).filter_map(|filter| filter.request_mirror.as_mut())
+    }
+
+    /// Validates the route's own filter at `index`. If it is invalid, returns an error message and a
+    /// suggested fix.
     pub fn describe_invalid_filter(&self, index: usize) -> Option<(&'static str, &'static str)> {
-        let filter = &self.filters[index];
+        let is_redirect = self.filters[index].kind == RouteFilterType::RequestRedirect;
+        self.describe_invalid_filter_in(&self.filters, index).or_else(|| {
+            (is_redirect && !self.backend_refs.is_empty())
+                .then_some(("a redirected request reaches no backend", "remove backendRefs, or this filter"))
+        })
+    }
+
+    /// Like [`Self::describe_invalid_filter`], for any list of filters that applies to this route, such as
+    /// that of a backend.
+    pub fn describe_invalid_filter_in(
+        &self,
+        filters: &[RouteFilter],
+        index: usize,
+    ) -> Option<(&'static str, &'static str)> {
+        let filter = &filters[index];
         let is_set = [
             (RouteFilterType::RequestHeaderModifier, filter.request_header_modifier.is_some()),
             (RouteFilterType::ResponseHeaderModifier, filter.response_header_modifier.is_some()),
             (RouteFilterType::RequestRedirect, filter.request_redirect.is_some()),
             (RouteFilterType::UrlRewrite, filter.url_rewrite.is_some()),
             (RouteFilterType::RequestMirror, filter.request_mirror.is_some()),
+            (RouteFilterType::Cors, filter.cors.is_some()),
         ];
         if is_set.iter().any(|(kind, is_set)| *is_set != (*kind == filter.kind)) {
             return Some((
@@ -116,8 +147,8 @@ impl HttpRoute {
             ));
         }
         let is_mirror = filter.kind == RouteFilterType::RequestMirror;
-        if !is_mirror && self.filters[..index].iter().any(|other| other.kind == filter.kind) {
-            return Some(("the route has another filter of this type", "merge them into one"));
+        if !is_mirror && filters[..index].iter().any(|other| other.kind == filter.kind) {
+            return Some(("the list has another filter of this type", "merge them into one"));
         }
         if let Some(mirror) = &filter.request_mirror {
             let share = mirror.effective_fraction();
@@ -128,12 +159,9 @@ impl HttpRoute {
                 ));
             }
         }
-        let redirects = self.filters.iter().any(|other| other.kind == RouteFilterType::RequestRedirect);
+        let redirects = filters.iter().any(|other| other.kind == RouteFilterType::RequestRedirect);
         if redirects && (is_mirror || filter.kind == RouteFilterType::UrlRewrite) {
             return Some(("a redirected request reaches no backend", "remove this filter, or the redirect"));
-        }
-        if filter.kind == RouteFilterType::RequestRedirect && !self.backend_refs.is_empty() {
-            return Some(("a redirected request reaches no backend", "remove backendRefs, or this filter"));
         }
         self.describe_invalid_path_modifier(filter)
     }
@@ -190,6 +218,18 @@ pub struct BackendRef {
     /// first pause lasts 5 minutes, and later pauses are longer. Each sidecar decides independently.
     #[serde(default, skip_serializing_if = "is_default")]
     pub canary: bool,
+
+    /// Filters for the requests that are assigned to this entry. They apply after those of the route.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(min = 1, max = MAX_MATCHES_PER_ROUTE), extend("x-kubernetes-list-type" = "atomic"))]
+    pub filters: Vec<RouteFilter>,
+}
+
+impl BackendRef {
+    /// Creates a reference to a site of the listener.
+    pub fn for_site(name: String, weight: u32) -> Self {
+        Self { name, port: None, namespace: None, weight, canary: false, filters: Vec::new() }
+    }
 }
 
 /// How a route handles requests for a site with no healthy backend.
@@ -242,8 +282,8 @@ pub struct RouteTimeouts {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request: Option<Duration>,
 
-    /// Per-try timeout, until the response starts. Requests that are safe to retry then go to another
-    /// backend; others get 504.
+    /// Per-try timeout, until the end of the response. If the response has not started, requests that are
+    /// safe to retry go to another backend, and others get 504. Otherwise, the response is aborted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backend_request: Option<Duration>,
 }

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{HEADER_PATTERN, MAX_BACKEND_REF_WEIGHT, PRINTABLE_PATTERN, is_default};
+use super::{Cors, HEADER_PATTERN, MAX_BACKEND_REF_WEIGHT, PRINTABLE_PATTERN, is_default};
 use crate::units::DnsName;
 
 /// Maximum number of headers in each of a filter's `set`, `add` and `remove` lists.
@@ -17,7 +17,7 @@ pub const ROUTE_PATH_PATTERN: &str = "^/[!$-;=@-~]*$";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [json!({
-    "rule": "has(self.requestHeaderModifier) == (self.type == 'RequestHeaderModifier') && has(self.responseHeaderModifier) == (self.type == 'ResponseHeaderModifier') && has(self.requestRedirect) == (self.type == 'RequestRedirect') && has(self.urlRewrite) == (self.type == 'URLRewrite') && has(self.requestMirror) == (self.type == 'RequestMirror')",
+    "rule": "has(self.requestHeaderModifier) == (self.type == 'RequestHeaderModifier') && has(self.responseHeaderModifier) == (self.type == 'ResponseHeaderModifier') && has(self.requestRedirect) == (self.type == 'RequestRedirect') && has(self.urlRewrite) == (self.type == 'URLRewrite') && has(self.requestMirror) == (self.type == 'RequestMirror') && has(self.cors) == (self.type == 'CORS')",
     "message": "a filter must set exactly the field that matches its type",
     "refusedIf": "the field that matches `type` is missing, or another is set",
 })]))]
@@ -45,6 +45,10 @@ pub struct RouteFilter {
     /// Mirrors requests to another site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_mirror: Option<RequestMirror>,
+
+    /// Allows cross-origin requests from browsers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cors: Option<Cors>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -56,6 +60,8 @@ pub enum RouteFilterType {
     #[serde(rename = "URLRewrite")]
     UrlRewrite,
     RequestMirror,
+    #[serde(rename = "CORS")]
+    Cors,
 }
 
 /// Header modifications. Names are case-insensitive.
@@ -112,8 +118,12 @@ impl HeaderModifier {
     pub fn protected_headers(&self) -> impl Iterator<Item = &String> {
         let Self { set, add, remove } = self;
         let names = set.iter().chain(add).map(|header| &header.name).chain(remove);
-        names.filter(|name| PROTECTED_HEADERS.iter().any(|protected| name.eq_ignore_ascii_case(protected)))
+        names.filter(|name| is_protected_header(name))
     }
+}
+
+pub(super) fn is_protected_header(name: &str) -> bool {
+    PROTECTED_HEADERS.iter().any(|protected| name.eq_ignore_ascii_case(protected))
 }
 
 /// A header name and value.

@@ -21,6 +21,12 @@ pub struct RouteMatch {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<HttpMethod>,
 
+    /// Regular expression for the method name of a gRPC call, which is the last segment of its path. A match
+    /// on a service's path prefix takes precedence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    pub grpc_method: Option<String>,
+
     /// Headers to match. Names are case-insensitive. The values of a repeated header are joined with commas.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
@@ -115,6 +121,22 @@ pub enum HttpMethod {
     Options,
     Trace,
     Patch,
+}
+
+impl RouteMatch {
+    /// Replaces `grpc_method` with a regular expression for the path, which older sidecars understand. The
+    /// match then takes precedence over all path prefixes.
+    pub fn convert_grpc_method_to_path(&mut self) {
+        let Some(method) = self.grpc_method.take() else { return };
+        let service = match self.path.kind {
+            PathMatchType::PathPrefix if is_root(&self.path.value) => "/[^/]+".to_owned(),
+            PathMatchType::PathPrefix => regex::escape(self.path.value.trim_end_matches('/')),
+            // These types already constrain the method name.
+            PathMatchType::Exact | PathMatchType::RegularExpression => return,
+        };
+        self.path =
+            PathMatch { kind: PathMatchType::RegularExpression, value: format!("{service}/(?:{method})") };
+    }
 }
 
 impl Default for PathMatch {

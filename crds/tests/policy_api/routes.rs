@@ -47,6 +47,16 @@ async fn rejects_invalid_routes() -> anyhow::Result<()> {
             route_policy("backendRefs: [{name: one, namespace: two}]"),
             "or a Service with its port",
         ),
+        (
+            "CORS origin",
+            filter_policy("type: CORS, cors: {allowOrigins: ['https://a/b']}"),
+            "allowOrigins[0]",
+        ),
+        (
+            "backend filter",
+            route_policy("backendRefs: [{name: one, filters: [{type: Other}]}]"),
+            "filters[0].type",
+        ),
         ("weight", route_policy("backendRefs: [{name: one, weight: 1000001}]"), "backendRefs[0].weight"),
         (
             "path without slash",

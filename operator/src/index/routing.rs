@@ -84,13 +84,18 @@ impl Index {
         }
     }
 
-    /// Returns `true` if a ReferenceGrant allows routes in `route_namespace` to use all Services in
-    /// `service_namespace`.
-    pub(super) fn has_grant(&self, service_namespace: &str, route_namespace: &str) -> bool {
+    /// Returns `true` if a ReferenceGrant allows routes in `route_namespace` to use the named Service in
+    /// `service_namespace`, or all of its Services if `service` is `None`.
+    pub(super) fn has_grant(
+        &self,
+        service_namespace: &str,
+        service: Option<&str>,
+        route_namespace: &str,
+    ) -> bool {
         self.reference_grants
             .values_in(service_namespace)
             .iter()
-            .any(|grant| grant.allows_namespace(route_namespace))
+            .any(|grant| grant.allows(route_namespace, service))
     }
 
     pub(super) fn on_grants_changed(&self, changes: &[CacheChange<ReferenceGrantInfo>]) {
@@ -102,7 +107,7 @@ impl Index {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::index::testing;
@@ -166,14 +171,6 @@ mod tests {
         }
     }
 
-    fn apply_grant(index: &Index, from: &Value, to: &Value) {
-        let object =
-            json!({"metadata": {"namespace": "storage", "name": "a"}, "spec": {"from": [from], "to": [to]}});
-        let info = ReferenceGrantInfo::parse(serde_json::from_value(object).unwrap());
-        let change = index.reference_grants.set(ObjectKey::new("storage", "a"), info);
-        index.on_grants_changed(&Vec::from_iter(change));
-    }
-
     #[test]
     fn only_namespace_wide_grant_allows_access() {
         let index = Index::default();
@@ -187,7 +184,7 @@ mod tests {
             (from("HTTPRoute"), json!({"group": "", "kind": "Secret"}), false),
             (from("HTTPRoute"), json!({"group": "", "kind": "Service", "name": "minio"}), false),
         ] {
-            apply_grant(&index, &from, &to);
+            testing::add_grant(&index, "storage", &from, &to);
             assert_eq!(index.allows_service_access("storage", "shop"), allowed, "{from} {to}");
             assert!(
                 !index.allows_service_access("storage", "team")
@@ -212,7 +209,7 @@ mod tests {
         testing::add_http_route(&index, "shop", "a", &format!("{{{parents}, rules: [{{{backends}}}]}}"));
         index.work_queue.take_now();
         let from = json!({"group": GROUP, "kind": "HTTPRoute", "namespace": "shop"});
-        apply_grant(&index, &from, &json!({"group": "", "kind": "Service"}));
+        testing::add_grant(&index, "storage", &from, &json!({"group": "", "kind": "Service"}));
         let pending = index.work_queue.take_now();
         let names: Vec<&str> = pending.policies.iter().map(|policy| &*policy.name).collect();
         assert_eq!((names, pending.needs_garbage_collection), (vec!["direct", "routed"], true));

@@ -16,13 +16,21 @@ impl Index {
         };
         service_namespace == client_namespace
             || exports()
-            || self.has_grant(service_namespace, client_namespace)
+            || self.has_grant(service_namespace, None, client_namespace)
+    }
+
+    /// Returns `true` if policies in `client_namespace` may use this Service, even if they may use no other
+    /// Service in its namespace.
+    pub fn allows_access_to(&self, service: &ObjectKey, client_namespace: &str) -> bool {
+        self.allows_service_access(&service.namespace, client_namespace)
+            || self.has_grant(&service.namespace, Some(&service.name), client_namespace)
     }
 }
 
 impl ServiceInfoSource for Index {
     fn find(&self, user: &str, owner: &str, name: &str) -> Option<Arc<ServiceInfo>> {
-        self.allows_service_access(owner, user).then(|| self.services.get(&ObjectKey::new(owner, name)))?
+        let key = ObjectKey::new(owner, name);
+        self.allows_access_to(&key, user).then(|| self.services.get(&key))?
     }
 
     fn may_use(&self, user: &str, owner: &str) -> bool {

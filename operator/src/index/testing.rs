@@ -181,3 +181,12 @@ pub(crate) fn add_config_map(index: &Index, name: &str, bundle: Option<&str>) {
         .owned_objects(OwnedKind::ConfigMap)
         .apply_event::<ConfigMap>(Event::Apply(object), OwnedObjectInfo::from_config_map);
 }
+
+/// Adds a ReferenceGrant with one `from` and one `to` entry.
+pub(crate) fn add_grant(index: &Index, namespace: &str, from: &Value, to: &Value) {
+    let object =
+        json!({"metadata": {"namespace": namespace, "name": "a"}, "spec": {"from": [from], "to": [to]}});
+    let info = super::routes::ReferenceGrantInfo::parse(serde_json::from_value(object).unwrap());
+    let change = index.reference_grants.set(ObjectKey::new(namespace, "a"), info);
+    index.on_grants_changed(&Vec::from_iter(change));
+}

@@ -6,10 +6,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::{parse_x509_certificate, prelude::GeneralName};
 
 use super::mirror::{RelayCache, RelayedKind, WatchTarget};
-use crate::{
-    index::{Index, ObjectKey, PolicyInfo},
-    resolve::is_exported_to,
-};
+use crate::index::{Index, ObjectKey, PolicyInfo};
 
 /// A sidecar, identified by a client certificate that the TLS handshake has verified against the identity
 /// CAs.
@@ -73,7 +70,7 @@ impl RelayClient {
                     info.is_some_and(|info| references(&info))
                         || (!is_complete && mirror.config_references_service(config_map(), target))
                 };
-                is_exported_to(index, &target.namespace, namespace) && policies.any(is_used)
+                index.allows_access_to(target, namespace) && policies.any(is_used)
             }
         }
     }

@@ -437,16 +437,21 @@ impl<'a> PolicyResolver<'a> {
         transport: Transport,
     ) -> Result<BackendSource, ResolveError> {
         self.check_exported(key)?;
+        // RBAC cannot limit access to the EndpointSlices of one Service. If a ReferenceGrant covers only this
+        // Service, the pods therefore get no Role in its namespace.
+        let readable_namespace =
+            is_exported_to(self.index, &key.namespace, self.namespace).then(|| key.namespace.clone());
+        let endpoints_optional = readable_namespace.is_none();
         let Some(service) = self.index.services.get(key) else {
             // Grant EndpointSlice access even though the Service is missing, because it may be in the middle
             // of being recreated. Access depends only on the namespace's export annotation.
-            self.endpoint_slice_namespaces.insert(key.namespace.clone());
+            self.endpoint_slice_namespaces.extend(readable_namespace);
             return Err(service_not_found(key));
         };
         if let Some(host) = &service.external_name {
             return resolve_external_name(key, host, &service, &reference.port, transport);
         }
-        self.endpoint_slice_namespaces.insert(key.namespace.clone());
+        self.endpoint_slice_namespaces.extend(readable_namespace);
         let port = find_service_port(key, &service, &reference.port, transport)?;
         Ok(BackendSource::Service(ServiceBackend {
             namespace: key.namespace.clone(),
@@ -458,15 +463,16 @@ impl<'a> PolicyResolver<'a> {
             session_affinity_timeout: None,
             cluster_address: service.cluster_ips.first().map(|ip| (*ip, port.number).into()),
             headless_dns: self.headless_service_dns_backend(key, &service, port),
+            endpoints_optional,
         }))
     }
 
-    /// Checks that the Service's namespace exports its Services to the policy's namespace. The error does not
+    /// Checks that the Service's namespace lets the policy's namespace use it. The error does not
     /// reveal whether the Service exists.
     fn check_exported(&self, key: &ObjectKey) -> Result<(), ResolveError> {
         let owner = &key.namespace;
         let consumer = self.namespace;
-        if is_exported_to(self.index, owner, consumer) {
+        if self.index.allows_access_to(key, consumer) {
             return Ok(());
         }
         match self.index.namespaces.get(&ObjectKey::new("", owner)) {

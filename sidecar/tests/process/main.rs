@@ -10,6 +10,7 @@ mod help;
 mod kubernetes;
 mod kv_shutdown;
 mod l4;
+mod l4_sites;
 mod listener_changes;
 mod loops;
 mod metrics;

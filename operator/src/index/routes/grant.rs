@@ -11,9 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{RouteKind, object::GATEWAY_API_GROUP};
 
-/// The namespaces that may use every Service in the grant's namespace.
+/// The access to Services that a grant allows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ReferenceGrantInfo(BTreeSet<String>);
+pub(crate) struct ReferenceGrantInfo {
+    client_namespaces: BTreeSet<String>,
+    /// The names of the Services. `None` stands for all Services in the grant's namespace.
+    services: BTreeSet<Option<String>>,
+}
 
 /// A ReferenceGrant as returned by the API server.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -40,21 +44,24 @@ struct GrantEntry {
 }
 
 impl ReferenceGrantInfo {
-    /// Returns `None` unless the grant covers all Services in its namespace. Narrower grants cannot be
-    /// honored, because a sidecar gets read access to the EndpointSlices of the whole namespace.
+    /// Returns `None` unless the grant allows routes to reference Services.
     pub(in crate::index) fn parse(object: DeserializeGuard<GrantObject>) -> Option<Self> {
         let GrantSpec { from, to } = object.0.ok()?.spec;
-        let is_all_services =
-            |to: &GrantEntry| to.group.is_empty() && to.kind == "Service" && to.name.is_none();
+        let is_service = |to: &GrantEntry| ["", "core"].contains(&&*to.group) && to.kind == "Service";
+        let services: BTreeSet<Option<String>> =
+            to.into_iter().filter(is_service).map(|to| to.name).collect();
         let kinds = [RouteKind::Http, RouteKind::Grpc].map(RouteKind::as_str);
         let is_route = |from: &GrantEntry| from.group == GATEWAY_API_GROUP && kinds.contains(&&*from.kind);
         let namespaces = from.into_iter().filter(is_route).filter_map(|from| from.namespace);
-        let namespaces: BTreeSet<String> = namespaces.collect();
-        (to.iter().any(is_all_services) && !namespaces.is_empty()).then_some(Self(namespaces))
+        let client_namespaces: BTreeSet<String> = namespaces.collect();
+        (!services.is_empty() && !client_namespaces.is_empty())
+            .then_some(Self { client_namespaces, services })
     }
 
-    pub(in crate::index) fn allows_namespace(&self, namespace: &str) -> bool {
-        self.0.contains(namespace)
+    /// Returns `true` if `namespace` may use the named Service, or all Services if `service` is `None`.
+    pub(in crate::index) fn allows(&self, namespace: &str, service: Option<&str>) -> bool {
+        self.client_namespaces.contains(namespace)
+            && self.services.iter().any(|granted| granted.is_none() || granted.as_deref() == service)
     }
 }
 

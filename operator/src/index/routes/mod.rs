@@ -5,6 +5,7 @@ mod grant;
 mod object;
 mod retry;
 mod rule;
+mod session;
 
 use std::fmt;
 

@@ -4,18 +4,15 @@
 //! route's status reports it.
 
 use crds::config::{
-    FieldMatch, FieldMatchType, HttpRoute, PathMatch, PathMatchType, RouteFilter, RouteMatch, RouteTimeouts,
+    FieldMatch, FieldMatchType, HttpRoute, PathMatch, PathMatchType, RouteFilter, RouteMatch,
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{
     check::{validate_filter, validate_match},
-    retry,
+    retry, session,
 };
-
-/// Fields that are safe to ignore, because requests are still served correctly without them.
-const IGNORED_FIELDS: [&str; 1] = ["sessionPersistence"];
 
 /// A parsed rule of an HTTPRoute or GRPCRoute.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,12 +20,10 @@ pub struct RouteRule {
     /// The rule converted to the sidecar's route format, without its backends.
     pub route: HttpRoute,
     pub backends: Vec<BackendRef>,
-    /// The targets of the rule's mirror filters, in filter order.
+    /// The targets of the mirror filters: first those of the rule, then those of each backend.
     pub mirrors: Vec<BackendRef>,
     /// The reason why the rule cannot be served, if any.
     pub unsupported_reason: Option<String>,
-    /// Fields that are set but have no effect.
-    pub ignored_fields: Vec<&'static str>,
     /// Warnings about values that were adjusted or ignored. The rule is still served.
     pub warnings: Vec<String>,
 }
@@ -47,8 +42,11 @@ pub struct BackendRef {
     #[serde(default = "default_weight")]
     pub weight: u32,
     /// Filters that apply only to requests sent to this backend.
-    #[serde(default)]
-    pub filters: Vec<Value>,
+    #[serde(skip)]
+    pub filters: Vec<RouteFilter>,
+    /// The reason why the backend's filters cannot be applied, if any.
+    #[serde(skip)]
+    pub unsupported_reason: Option<String>,
 }
 
 /// The method match of a GRPCRoute, which takes the place of a path match.
@@ -70,39 +68,61 @@ impl RouteRule {
         let matches = matches.collect::<Result<Vec<RouteMatch>, String>>()?;
         matches.iter().try_for_each(validate_match)?;
         let name = rule.get("name").and_then(Value::as_str).unwrap_or_default();
-        let (retry, warnings) =
+        let (retry, mut warnings) =
             rule.get("retry").map(|value| retry::parse(value, &matches)).unwrap_or_default();
-        let mut route = HttpRoute {
-            name: name.to_owned(),
-            matches,
-            filters: Vec::new(),
-            backend_refs: Vec::new(),
-            on_site_down: None,
-            split_by: None,
-            timeouts: RouteTimeouts::default(),
-            retry,
-        };
-        let mut backends: Result<Vec<BackendRef>, String> =
-            array_items(rule, "backendRefs").map(from_json).collect();
-        let mut filters: Vec<Value> = array_items(rule, "filters").cloned().collect();
-        // With a single backend, its filters apply to all of the rule's requests.
-        if let Ok([only]) = backends.as_deref_mut() {
-            filters.append(&mut only.filters);
+        let session_persistence =
+            rule.get("sessionPersistence").and_then(|value| session::parse(value, &mut warnings));
+        let route =
+            HttpRoute { name: name.to_owned(), matches, retry, session_persistence, ..HttpRoute::default() };
+        let mut parsed =
+            Self { route, backends: Vec::new(), mirrors: Vec::new(), unsupported_reason: None, warnings };
+        parsed.unsupported_reason =
+            parsed.add_backends(rule).and(parsed.add_filters_and_timeouts(rule)).err();
+        if parsed.unsupported_reason.is_none() {
+            parsed.add_backend_filters(rule);
         }
-        let has_no_backends = backends.as_ref().is_ok_and(Vec::is_empty);
-        let unsupported =
-            add_filters_and_timeouts(&mut route, &filters, rule.get("timeouts"), has_no_backends).err();
-        let mirrored = filters.iter().filter_map(|filter| filter.pointer("/requestMirror/backendRef"));
-        let mirrors: Result<Vec<BackendRef>, String> = mirrored.map(from_json).collect();
-        let parse_error = backends.as_ref().err().or(mirrors.as_ref().err()).cloned();
-        Ok(Self {
-            route,
-            unsupported_reason: unsupported.or(parse_error),
-            backends: backends.unwrap_or_default(),
-            mirrors: mirrors.unwrap_or_default(),
-            ignored_fields: IGNORED_FIELDS.into_iter().filter(|field| rule.get(field).is_some()).collect(),
-            warnings,
-        })
+        Ok(parsed)
+    }
+
+    fn add_backends(&mut self, rule: &Value) -> Result<(), String> {
+        self.backends = array_items(rule, "backendRefs").map(from_json).collect::<Result<_, _>>()?;
+        Ok(())
+    }
+
+    fn add_filters_and_timeouts(&mut self, rule: &Value) -> Result<(), String> {
+        (self.route.filters, self.mirrors) = parse_filters(rule, &self.route)?;
+        if let Some(timeouts) = rule.get("timeouts") {
+            self.route.timeouts = from_json(timeouts)?;
+        }
+        if self.is_redirect() && !self.backends.is_empty() {
+            return Err("a redirected request reaches no backend, and the rule has backendRefs".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Adds the filters of each backend. Unsupported filters affect only the requests of their backend.
+    fn add_backend_filters(&mut self, rule: &Value) {
+        for (backend, value) in self.backends.iter_mut().zip(array_items(rule, "backendRefs")) {
+            match parse_filters(value, &self.route) {
+                Ok((filters, mirrors)) => {
+                    backend.filters = filters;
+                    self.mirrors.extend(mirrors);
+                }
+                Err(reason) => backend.unsupported_reason = Some(reason),
+            }
+        }
+        // The filters of a single backend apply to all of the rule's requests. Move them to the rule if that
+        // is valid, because older sidecars support only those.
+        if let [only] = &mut self.backends[..] {
+            let combined = [self.route.filters.as_slice(), only.filters.as_slice()].concat();
+            let is_valid = |index| self.route.describe_invalid_filter_in(&combined, index).is_none();
+            if (0..combined.len()).all(is_valid)
+                && only.filters.iter().all(|filter| filter.request_redirect.is_none())
+            {
+                self.route.filters = combined;
+                only.filters.clear();
+            }
+        }
     }
 
     /// Returns `true` if the rule has a redirect filter.
@@ -111,32 +131,25 @@ impl RouteRule {
     }
 }
 
-/// Parses and validates the filters and timeouts, and adds them to `route`.
-fn add_filters_and_timeouts(
-    route: &mut HttpRoute,
-    filters: &[Value],
-    timeouts: Option<&Value>,
-    has_no_backends: bool,
-) -> Result<(), String> {
-    for filter in filters {
-        let kind = filter.get("type").and_then(Value::as_str).unwrap_or_default();
-        let mut filter: RouteFilter = from_json(filter)
+/// Parses and validates the filters of a rule or of a backend. Also returns the targets of the mirrors.
+fn parse_filters(owner: &Value, route: &HttpRoute) -> Result<(Vec<RouteFilter>, Vec<BackendRef>), String> {
+    let mut filters = Vec::new();
+    let mut mirrors = Vec::new();
+    for value in array_items(owner, "filters") {
+        let kind = value.get("type").and_then(Value::as_str).unwrap_or_default();
+        let mut filter: RouteFilter = from_json(value)
             .map_err(|_| format!("the filter {kind} is not supported, or has unsupported settings"))?;
         normalize_empty_paths(&mut filter);
-        route.filters.push(filter);
-    }
-    if let Some(timeouts) = timeouts {
-        route.timeouts = from_json(timeouts)?;
+        filters.push(filter);
+        mirrors.extend(value.pointer("/requestMirror/backendRef").map(from_json::<BackendRef>).transpose()?);
     }
     if let Some((message, _)) =
-        (0..route.filters.len()).find_map(|index| route.describe_invalid_filter(index))
+        (0..filters.len()).find_map(|index| route.describe_invalid_filter_in(&filters, index))
     {
         return Err(message.to_owned());
     }
-    if !has_no_backends && route.filters.iter().any(|filter| filter.request_redirect.is_some()) {
-        return Err("a redirected request reaches no backend, and the rule has backendRefs".to_owned());
-    }
-    route.filters.iter().try_for_each(validate_filter)
+    filters.iter().try_for_each(validate_filter)?;
+    Ok((filters, mirrors))
 }
 
 fn parse_http_match(value: &Value) -> Result<RouteMatch, String> {
@@ -158,28 +171,30 @@ fn parse_grpc_match(value: &Value) -> Result<RouteMatch, String> {
     }
     let GrpcMethod { kind, service, method } =
         value.get("method").map(from_json).transpose()?.unwrap_or_default();
+    let mut grpc_method = None;
     let path = match (kind, service, method) {
-        (_, None, None) => PathMatch::default(),
+        // A match on the method alone is not a path match, because it ranks below a match on the service.
+        (kind, None, method) => {
+            grpc_method =
+                method.map(|name| if kind == FieldMatchType::Exact { regex::escape(&name) } else { name });
+            PathMatch::default()
+        }
         (FieldMatchType::Exact, Some(service), Some(method)) => {
             PathMatch { kind: PathMatchType::Exact, value: format!("/{service}/{method}") }
         }
         (FieldMatchType::Exact, Some(service), None) => {
             PathMatch { kind: PathMatchType::PathPrefix, value: format!("/{service}") }
         }
-        (kind, service, method) => {
-            let part = |part: Option<String>| match (part, kind) {
-                (None, _) => "[^/]+".to_owned(),
-                (Some(text), FieldMatchType::Exact) => regex::escape(&text),
-                (Some(text), FieldMatchType::RegularExpression) => format!("(?:{text})"),
-            };
-            let value = format!("/{}/{}", part(service), part(method));
+        (FieldMatchType::RegularExpression, Some(service), method) => {
+            let method = method.map_or_else(|| "[^/]+".to_owned(), |method| format!("(?:{method})"));
+            let value = format!("/(?:{service})/{method}");
             PathMatch { kind: PathMatchType::RegularExpression, value }
         }
     };
     let mut headers =
         array_items(value, "headers").map(from_json).collect::<Result<Vec<FieldMatch>, String>>()?;
     dedup_header_matches(&mut headers);
-    Ok(RouteMatch { path, method: None, headers, query_params: Vec::new() })
+    Ok(RouteMatch { path, grpc_method, headers, ..RouteMatch::default() })
 }
 
 /// Keeps only the first match for each header name, ignoring case.
@@ -246,10 +261,7 @@ sessionPersistence: {sessionName: a}
 backendRefs: [{name: one, port: 80}, {group: example.com, kind: Bucket, name: two, namespace: data, weight: 0}]
 ";
         let rule = parse(rule).unwrap();
-        assert_eq!(
-            (rule.unsupported_reason.as_deref(), &rule.ignored_fields[..]),
-            (None, &["sessionPersistence"][..])
-        );
+        assert_eq!((&rule.unsupported_reason, &rule.warnings), (&None, &Vec::new()));
         let expected = json!({
             "name": "v2",
             "matches": [{
@@ -257,6 +269,7 @@ backendRefs: [{name: one, port: 80}, {group: example.com, kind: Bucket, name: tw
                 "queryParams": [{"type": "RegularExpression", "name": "animal", "value": "wh?ale"}],
             }],
             "filters": [{"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}}}],
+            "sessionPersistence": {"sessionName": "a"},
             "timeouts": {"request": "10s", "backendRequest": "0s"},
         });
         assert_eq!(serde_json::to_value(&rule.route).unwrap(), expected);
@@ -285,6 +298,7 @@ backendRefs: [{name: one, port: 80}, {group: example.com, kind: Bucket, name: tw
                 "{type: URLRewrite, urlRewrite: {path: {type: ReplaceFullPath, replaceFullPath: /a?b}}}",
                 "is not a path",
             ),
+            ("{type: CORS, cors: {allowOrigins: ['https://a/b']}}", "is not an origin"),
             ("{type: URLRewrite}", "the field that matches its type"),
             ("{type: RequestRedirect, requestRedirect: {scheme: ftp}}", "filter RequestRedirect"),
             ("{type: RequestRedirect, requestRedirect: {}}", "reaches no backend"),
@@ -313,9 +327,9 @@ backendRefs: [{name: one, port: 80}, {group: example.com, kind: Bucket, name: tw
         assert_eq!((rule.unsupported_reason, rule.backends[0].filters.len()), (None, 0));
         assert_eq!(rule.route.filters[0].request_header_modifier.as_ref().unwrap().remove, ["a"]);
         let rule = parse(&format!("{{{filter}, backendRefs: [{one}]}}")).unwrap();
-        assert!(
-            rule.unsupported_reason.unwrap().contains("another filter of this type"),
-            "duplicate filters are not merged"
+        assert_eq!(
+            (rule.unsupported_reason, rule.route.filters.len(), rule.backends[0].filters.len()),
+            (None, 1, 1)
         );
         let rule = parse(&format!("{{backendRefs: [{one}, {{name: b, port: 80}}]}}")).unwrap();
         assert_eq!((rule.route.filters.len(), rule.backends[0].filters.len()), (0, 1));
@@ -343,10 +357,7 @@ backendRefs: [{name: one, port: 80}, {group: example.com, kind: Bucket, name: tw
                 json!({"path": {"type": "Exact", "value": "/a.B/Get"}}),
             ),
             ("{method: {type: Exact, service: a.B}}", json!({"path": {"value": "/a.B"}})),
-            (
-                "{method: {method: G.t}}",
-                json!({"path": {"type": "RegularExpression", "value": "/[^/]+/G\\.t"}}),
-            ),
+            ("{method: {method: G.t}}", json!({"grpcMethod": "G\\.t"})),
             (
                 "{method: {type: RegularExpression, service: 'a|b', method: 'Get.*'}}",
                 json!({"path": {"type": "RegularExpression", "value": "/(?:a|b)/(?:Get.*)"}}),

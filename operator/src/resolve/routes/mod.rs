@@ -21,7 +21,7 @@ use crds::{
 
 use self::{
     attached::{AttachedRoute, CapturedServicePort},
-    rules::{catch_all_rule, json_size, merge_backend_ref, weighted_ref},
+    rules::{catch_all_rule, json_size, merge_backend_ref, simplify_grpc_method_matches, weighted_ref},
     sites::SiteSetBuilder,
 };
 use super::{PolicyResolver, ResolveError};
@@ -261,6 +261,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
             }
             self.report_route(report, parents);
         }
+        simplify_grpc_method_matches(&mut listener.routes);
         listener.sites = sites.into_sites();
         any_accepted
     }
@@ -290,13 +291,11 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
                 name = format!("{name}#{number}");
                 report.warnings.push(format!("rule {number} has a duplicate name and is renamed to {name}"));
             }
-            report.warnings.extend(
-                rule.ignored_fields.iter().map(|field| format!("{field} of rule {number} has no effect")),
-            );
             report
                 .warnings
                 .extend(rule.warnings.iter().map(|warning| format!("in rule {number}, {warning}")));
             let placeholder_site = format!("({name})");
+            let rule = &self.resolve_mirrors(route, rule, sites, report);
             let backend_refs = match &rule.unsupported_reason {
                 Some(reason) => {
                     report
@@ -315,7 +314,8 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
                     )]
                 }
                 None => {
-                    report.has_usable_rule = true;
+                    report.has_usable_rule |= rule.backends.is_empty()
+                        || rule.backends.iter().any(|backend| backend.unsupported_reason.is_none());
                     match &rule.backends[..] {
                         // The rule forwards requests unchanged to the Service that the listener handles. Use
                         // the policy's backends for it, with their normal failover.
@@ -323,33 +323,68 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
                             sites.uses_policy_site_failover = true;
                             Vec::new()
                         }
-                        _ => self.resolve_weighted_backend_refs(route, rule, sites, report),
+                        _ => self.resolve_weighted_backend_refs(route, (number, rule), sites, report),
                     }
                 }
             };
-            let mut filters =
+            let filters =
                 if rule.unsupported_reason.is_some() { Vec::new() } else { rule.route.filters.clone() };
-            let mirrors = filters.iter_mut().filter_map(|filter| filter.request_mirror.as_mut());
-            for (mirror, backend) in mirrors.zip(&rule.mirrors) {
-                let name = self.site_or_placeholder(route, backend, sites, report);
-                mirror.backend_ref = MirrorRef { name, port: None, namespace: None };
-            }
             rules.push(HttpRoute { name, backend_refs, filters, ..rule.route.clone() });
         }
         rules
     }
 
-    fn resolve_weighted_backend_refs(
+    /// Returns a copy of the rule in which each mirror names a site.
+    fn resolve_mirrors(
         &mut self,
         route: &RouteInfo,
         rule: &RouteRule,
         sites: &mut SiteSetBuilder<'_>,
         report: &mut RouteReport,
+    ) -> RouteRule {
+        let mut resolved = rule.clone();
+        if rule.unsupported_reason.is_some() {
+            return resolved;
+        }
+        let of_backends = resolved.backends.iter_mut().flat_map(|backend| &mut backend.filters);
+        let filters = resolved.route.filters.iter_mut().chain(of_backends);
+        for (mirror, backend) in
+            filters.filter_map(|filter| filter.request_mirror.as_mut()).zip(&rule.mirrors)
+        {
+            let name = self.site_or_placeholder(route, backend, sites, report);
+            mirror.backend_ref = MirrorRef { name, port: None, namespace: None };
+        }
+        resolved
+    }
+
+    fn resolve_weighted_backend_refs(
+        &mut self,
+        route: &RouteInfo,
+        (number, rule): (usize, &RouteRule),
+        sites: &mut SiteSetBuilder<'_>,
+        report: &mut RouteReport,
     ) -> Vec<config::BackendRef> {
         let mut refs: Vec<config::BackendRef> = Vec::new();
         for backend in &rule.backends {
-            let site = self.site_or_placeholder(route, backend, sites, report);
-            merge_backend_ref(&mut refs, weighted_ref(site, backend.weight));
+            let name = &backend.name;
+            let site = match &backend.unsupported_reason {
+                None => self.site_or_placeholder(route, backend, sites, report),
+                Some(reason) => {
+                    report
+                        .dropped_rules
+                        .push(format!("requests of rule {number} for {name} get 500, because {reason}"));
+                    sites.add_placeholder(
+                        &format!("({}#{number}:{name})", route.id.key.name),
+                        name,
+                        reason.clone(),
+                    )
+                }
+            };
+            let filters = backend.filters.clone();
+            merge_backend_ref(
+                &mut refs,
+                config::BackendRef { filters, ..weighted_ref(site, backend.weight) },
+            );
         }
         refs
     }
@@ -392,12 +427,6 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
             let message = format!("a reference to Service {service} has no port");
             return invalid("BackendNotFound", format!("{service}:"), message);
         };
-        if !backend.filters.is_empty() {
-            let message = format!(
-                "filters are not supported on one of several backendRefs: use a separate rule for Service {service}"
-            );
-            return invalid("UnsupportedValue", format!("({service}:{port})"), message);
-        }
         self.resolve_service_site(&service, port, route.id.kind, sites).or_else(|(site, problem)| {
             let ResolveError { reason, message, .. } = problem;
             invalid(if reason == "RefNotPermitted" { reason } else { "BackendNotFound" }, site, message)
@@ -432,8 +461,7 @@ impl<'r, 'a> RouteResolver<'r, 'a> {
                 );
             }
             route.backend_refs = refs;
-            let mirrors = route.filters.iter_mut().filter_map(|filter| filter.request_mirror.as_mut());
-            for mirror in mirrors {
+            for mirror in route.mirrors_mut() {
                 let name = match service_for_mirror_ref(spec, &mirror.backend_ref) {
                     Some(service) => self.service_site_or_placeholder(service, &mut sites),
                     None if sites.has_policy_site(&mirror.backend_ref.name) => continue,

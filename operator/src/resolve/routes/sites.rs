@@ -57,7 +57,10 @@ impl<'a> SiteSetBuilder<'a> {
     /// Service.
     pub(super) fn forwards_unchanged_to_own_service(&self, route: &RouteInfo, backend: &BackendRef) -> bool {
         let service = backend.service_key(&route.id.key.namespace).zip(backend.port);
-        let is_plain = backend.weight > 0 && backend.filters.is_empty() && route.id.kind == RouteKind::Http;
+        let is_plain = backend.weight > 0
+            && backend.filters.is_empty()
+            && backend.unsupported_reason.is_none()
+            && route.id.kind == RouteKind::Http;
         is_plain && service.is_some() && service == self.captured_service && !self.policy_sites.is_empty()
     }
 

@@ -53,6 +53,8 @@ pub(super) struct RequestContext {
     pub(super) peer: Rc<DownstreamPeer>,
     pub(super) original_client: Cell<OriginalClient>,
     pub(super) backend: RefCell<Option<Rc<dyn HasBackend>>>,
+    /// The backend of the session that the request continues, which is tried first.
+    pub(super) session_backend_id: Cell<Option<u64>>,
     pub(super) attempts: Cell<u32>,
     pub(super) status: Cell<Option<u16>>,
     pub(super) grpc_status: Cell<Option<GrpcStatus>>,
@@ -124,6 +126,7 @@ impl RequestContext {
     pub(super) fn clear(&self) {
         self.original_client.set(self.peer.as_original_client());
         self.backend.take();
+        self.session_backend_id.set(None);
         self.attempts.set(0);
         self.status.set(None);
         self.grpc_status.set(None);

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     context::RequestContext,
     message::{BadRequest, Framing, RequestHead},
-    settings::{ExpiredTimeout, Timeouts},
+    settings::{ExpiredTimeout, Timeouts, TotalTimeoutSetting},
     stream::{BufferedStream, HalfCloseProbe, NextOutput, Transport},
 };
 
@@ -180,6 +180,17 @@ impl Deadlines {
             self.total_deadline = timeouts.total.map(|total| Instant::now() + total);
         }
         self.timeouts = timeouts;
+    }
+
+    /// Requires the response to end within `limit` after `sent_at`. Once a response has started, its attempt
+    /// is the last one, so the per-try timeout acts as a total timeout.
+    pub(crate) fn limit_final_attempt(&mut self, sent_at: std::time::Instant, limit: Duration) {
+        let deadline = Instant::from_std(sent_at) + limit;
+        if self.total_deadline.is_none_or(|total| deadline < total) {
+            self.total_deadline = Some(deadline);
+            self.timeouts.total = Some(limit);
+            self.timeouts.total_setting = TotalTimeoutSetting::RouteBackendRequest;
+        }
     }
 
     /// Sets the timer to fire after `delay`, or at the total deadline if that is earlier.

@@ -48,9 +48,16 @@ pub(super) struct Timeouts {
     /// HTTP/2 pings.
     pub(super) pings_extend_idle_timeout: bool,
     pub(super) total: Option<Duration>,
-    /// Whether `total` comes from a route's `timeouts.request`. Error messages name the setting accordingly.
-    pub(super) is_total_from_route: bool,
+    pub(super) total_setting: TotalTimeoutSetting,
     pub(super) keep_alive: Duration,
+}
+
+/// The setting that a request's total timeout comes from, which error messages name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TotalTimeoutSetting {
+    Listener,
+    RouteRequest,
+    RouteBackendRequest,
 }
 
 /// An expired timeout, with the name of the setting that controls it.
@@ -125,8 +132,11 @@ impl Timeouts {
     }
 
     pub(super) fn total_timeout(&self) -> Option<ExpiredTimeout> {
-        let setting =
-            if self.is_total_from_route { "the route's timeouts.request" } else { "timeouts.total" };
+        let setting = match self.total_setting {
+            TotalTimeoutSetting::Listener => "timeouts.total",
+            TotalTimeoutSetting::RouteRequest => "the route's timeouts.request",
+            TotalTimeoutSetting::RouteBackendRequest => "the route's timeouts.backendRequest",
+        };
         self.total.map(|limit| ExpiredTimeout { limit, setting_name: setting })
     }
 
@@ -142,7 +152,7 @@ impl Timeouts {
             first_byte: config.first_byte.as_std(),
             idle: config.idle.as_std(),
             pings_extend_idle_timeout: config.idle.as_std() == config::HttpTimeouts::default().idle.as_std(),
-            is_total_from_route: false,
+            total_setting: TotalTimeoutSetting::Listener,
             total: config.total.map(|total| total.as_std()),
             keep_alive: config.keep_alive.as_std(),
         }

@@ -28,6 +28,7 @@ mod string_formats;
 mod template_check;
 pub mod template_depth;
 pub mod template_environment;
+mod template_formats;
 mod unknown;
 mod validator;
 mod yaml;

@@ -2,7 +2,7 @@
 
 use crds::config::{
     AnchoredRegex, Authentication, FieldMatchType, HeaderModifier, HttpListener, HttpRoute, MirrorRef,
-    PathMatch, PathMatchType, RouteMatch,
+    PathMatch, PathMatchType, RouteFilter, RouteMatch, SessionPersistence,
 };
 
 use super::Problem;
@@ -39,11 +39,11 @@ fn check_route(listener: &HttpListener, index: usize, route: &HttpRoute, problem
             problems.push(Problem::for_field(path, message, remedy));
         }
     };
-    for (position, filter) in route.filters.iter().enumerate() {
+    for (path, filter, _) in filters_with_errors(route, &path) {
         if let Some(MirrorRef { name, port, .. }) =
             filter.request_mirror.as_ref().map(|mirror| &mirror.backend_ref)
         {
-            check_site(&format!("{path}.filters[{position}].requestMirror.backendRef.name"), name, *port);
+            check_site(&format!("{path}.requestMirror.backendRef.name"), name, *port);
         }
     }
     for (position, backend) in route.backend_refs.iter().enumerate() {
@@ -66,9 +66,13 @@ fn check_route(listener: &HttpListener, index: usize, route: &HttpRoute, problem
     for (position, matcher) in route.matches.iter().enumerate() {
         check_match(matcher, &format!("{path}.matches[{position}]"), problems);
     }
-    for (position, filter) in route.filters.iter().enumerate() {
-        let path = format!("{path}.filters[{position}]");
-        if let Some((message, remedy)) = route.describe_invalid_filter(position) {
+    if let Some((message, remedy)) =
+        route.session_persistence.as_ref().and_then(SessionPersistence::describe_invalid)
+    {
+        problems.push(Problem::for_field(format!("{path}.sessionPersistence"), message, remedy));
+    }
+    for (path, filter, error) in filters_with_errors(route, &path) {
+        if let Some((message, remedy)) = error {
             problems.push(Problem::for_field(&path, message, remedy));
         }
         let modifiers = filter.request_header_modifier.iter().chain(&filter.response_header_modifier);
@@ -80,7 +84,30 @@ fn check_route(listener: &HttpListener, index: usize, route: &HttpRoute, problem
     }
 }
 
+/// An error message and a suggested fix.
+type FilterError = (&'static str, &'static str);
+
+/// Returns each filter of the route and of its backends, with its field path and its error, if any.
+fn filters_with_errors<'a>(
+    route: &'a HttpRoute,
+    path: &'a str,
+) -> impl Iterator<Item = (String, &'a RouteFilter, Option<FilterError>)> {
+    let of_route = route.filters.iter().enumerate().map(move |(index, filter)| {
+        (format!("{path}.filters[{index}]"), filter, route.describe_invalid_filter(index))
+    });
+    let of_backends = route.backend_refs.iter().enumerate().flat_map(move |(position, backend)| {
+        backend.filters.iter().enumerate().map(move |(index, filter)| {
+            let path = format!("{path}.backendRefs[{position}].filters[{index}]");
+            (path, filter, route.describe_invalid_filter_in(&backend.filters, index))
+        })
+    });
+    of_route.chain(of_backends)
+}
+
 fn check_match(matcher: &RouteMatch, path: &str, problems: &mut Vec<Problem>) {
+    if let Some(method) = &matcher.grpc_method {
+        problems.extend(check_regex(method, &format!("{path}.grpcMethod")));
+    }
     problems.extend(check_path(&matcher.path, path));
     for (list, fields) in [("headers", &matcher.headers), ("queryParams", &matcher.query_params)] {
         for (index, field) in fields.iter().enumerate() {
@@ -159,6 +186,16 @@ mod tests {
                 format!("{{name: a, matches: [{{path: {{type: Exact, value: /a}}}}], filters: [{prefix}]}}"),
                 "routes[0].filters[0]",
                 "not of type PathPrefix",
+            ),
+            (
+                format!("{{name: a, backendRefs: [{{name: main, filters: [{prefix}, {prefix}]}}]}}"),
+                "routes[0].backendRefs[0].filters[1]",
+                "another filter of this type",
+            ),
+            (
+                "{name: a, sessionPersistence: {cookieConfig: {lifetimeType: Permanent}}}".to_owned(),
+                "routes[0].sessionPersistence",
+                "has no lifetime",
             ),
             (
                 "{name: a}, {name: a, matches: [{method: GET}]}".to_owned(),

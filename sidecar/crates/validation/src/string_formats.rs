@@ -4,8 +4,8 @@ use std::{str::FromStr, sync::LazyLock};
 
 use crds::{
     config::{
-        AWS_NAME_PATTERN, HEADER_PATTERN, HOST_PATTERN, METHOD_PATTERN, PRINTABLE_PATTERN, ROLE_ARN_PATTERN,
-        ROUTE_PATH_PATTERN, TEMPLATE_VARIABLE_PATTERN,
+        AWS_NAME_PATTERN, CORS_ORIGIN_PATTERN, CorsOrigin, HEADER_PATTERN, HOST_PATTERN, METHOD_PATTERN,
+        PRINTABLE_PATTERN, ROLE_ARN_PATTERN, ROUTE_PATH_PATTERN, TEMPLATE_VARIABLE_PATTERN,
     },
     units::{
         AccountPattern, AddressPattern, BucketName, ByteSize, DnsName, Duration, FileMode, FilePath,
@@ -43,6 +43,7 @@ pub(super) fn validator_for(schema: &Value) -> Option<StringValidator> {
             (Some(ROLE_ARN_PATTERN.to_owned()), validate_role_arn),
             (Some(ROUTE_PATH_PATTERN.to_owned()), validate_route_path),
             (Some(AWS_NAME_PATTERN.to_owned()), validate_aws_name),
+            (Some(CORS_ORIGIN_PATTERN.to_owned()), validate_cors_origin),
             (Some(HEADER_PATTERN.to_owned()), validate_header_name),
             (Some(HOST_PATTERN.to_owned()), validate_host_header),
             (Some(METHOD_PATTERN.to_owned()), validate_method),
@@ -61,6 +62,14 @@ fn schema_pattern<T: schemars::JsonSchema>() -> Option<String> {
 
 fn validate_parsed<T: FromStr<Err = crds::units::ValueError>>(text: &str) -> Result<(), (String, String)> {
     text.parse::<T>().map(drop).map_err(|error| (error.message, error.remedy))
+}
+
+fn validate_cors_origin(text: &str) -> Result<(), (String, String)> {
+    if CorsOrigin::is_valid_pattern(text) {
+        return Ok(());
+    }
+    let remedy = "use a scheme and a host without a path, as in https://*.example.com, or * for all origins";
+    Err((format!("{text:?} is not an origin"), remedy.to_owned()))
 }
 
 fn validate_method(text: &str) -> Result<(), (String, String)> {

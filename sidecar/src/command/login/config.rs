@@ -104,8 +104,7 @@ fn build_sites_and_routes(arguments: &LoginArgs) -> Result<(Vec<Site>, Vec<HttpR
         let tls = url.is_secure().then(BackendTls::default);
         sites.push(Site { tls, ..Site::new(name.clone(), vec![source.into()]) });
         let path = PathMatch { kind: PathMatchType::PathPrefix, value: url.path().to_owned() };
-        let backend =
-            BackendRef { name: name.clone(), port: None, namespace: None, weight: 1, canary: false };
+        let backend = BackendRef::for_site(name.clone(), 1);
         routes.push(HttpRoute {
             name,
             matches: vec![RouteMatch { path, ..RouteMatch::default() }],
@@ -113,6 +112,7 @@ fn build_sites_and_routes(arguments: &LoginArgs) -> Result<(Vec<Site>, Vec<HttpR
             backend_refs: vec![backend],
             on_site_down: None,
             split_by: None,
+            session_persistence: None,
             timeouts: RouteTimeouts::default(),
             retry: None,
         });

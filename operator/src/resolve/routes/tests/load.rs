@@ -104,6 +104,9 @@ fn filter() -> impl Strategy<Value = Value> {
         (path(), any_string()).prop_map(|(path, host)| {
             json!({"type": "RequestRedirect", "requestRedirect": {"path": path, "hostname": host}})
         }),
+        (prop_oneof![Just("https://*.a".to_owned()), any_string()], any_string(), 0..2).prop_map(|(origin, name, age)| {
+            json!({"type": "CORS", "cors": {"allowOrigins": [origin], "allowHeaders": [name], "maxAge": age}})
+        }),
         (any_string(), 0u32..200).prop_map(|(name, share)| {
             let fraction = json!({"numerator": share, "denominator": 100});
             json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": name, "port": 80}, "fraction": fraction}})
@@ -120,14 +123,26 @@ fn retry() -> impl Strategy<Value = Value> {
 
 fn rule(match_strategy: impl Strategy<Value = Value>) -> impl Strategy<Value = Value> {
     let names = select(&["", "api", "api", "web"][..]);
-    let backend = (prop_oneof![Just("web".to_owned()), Just("next".to_owned()), any_string()], 0u32..3)
-        .prop_map(|(name, weight)| json!({"name": name, "port": 80, "weight": weight}));
+    let name = prop_oneof![Just("web".to_owned()), Just("next".to_owned()), any_string()];
+    let backend = (name, 0u32..3, vec(filter(), 0..2)).prop_map(
+        |(name, weight, filters)| json!({"name": name, "port": 80, "weight": weight, "filters": filters}),
+    );
+    let session = (select(&["Cookie", "Header"][..]), any_string())
+        .prop_map(|(kind, name)| json!({"type": kind, "sessionName": name}));
     let timeouts = select(vec![json!({}), json!({"request": "0s"}), json!({"backendRequest": "1h30m"})]);
-    (names, vec(match_strategy, 0..3), vec(filter(), 0..3), vec(backend, 0..3), timeouts, option::of(retry()))
-        .prop_map(|(name, matches, filters, backends, timeouts, retry)| {
+    (
+        names,
+        vec(match_strategy, 0..3),
+        vec(filter(), 0..3),
+        vec(backend, 0..3),
+        timeouts,
+        option::of(retry()),
+        option::of(session),
+    )
+        .prop_map(|(name, matches, filters, backends, timeouts, retry, session)| {
             json!({
                 "name": name, "matches": matches, "filters": filters, "backendRefs": backends,
-                "timeouts": timeouts, "retry": retry,
+                "timeouts": timeouts, "retry": retry, "sessionPersistence": session,
             })
         })
 }

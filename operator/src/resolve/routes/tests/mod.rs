@@ -149,6 +149,65 @@ fn unsupported_rule_never_reaches_service() {
 }
 
 #[test]
+fn backend_filters_stay_with_their_backend() {
+    let index = index();
+    let mirror = "{type: RequestMirror, requestMirror: {backendRef: {name: next, port: 7070}}}";
+    let extension = "{type: ExtensionRef, extensionRef: {group: a, kind: b, name: c}}";
+    let backends = format!(
+        "[{{name: web, port: 80, filters: [{extension}]}}, {{name: next, port: 80}}, {{name: next, port: 80, filters: [{mirror}]}}]"
+    );
+    testing::add_http_route(
+        &index,
+        "shop",
+        "r",
+        &format!("{{{WEB_PARENT_REFS}, rules: [{{backendRefs: {backends}}}]}}"),
+    );
+    let ResolvedPolicy { config, routes, .. } = resolve_default(&index);
+    assert_eq!(rule_backends(&config), [rule_to("r#1", &[("(r#1:web)", 1), ("next:80", 1), ("next:80", 1)])]);
+    let mirror = config.http[0].routes[0].backend_refs[2].filters[0].request_mirror.as_ref().unwrap();
+    assert_eq!(mirror.backend_ref.name, "next:7070");
+    assert!(placeholder_message(&config, "(r#1:web)").contains("ExtensionRef"));
+    assert!(routes[0].1.dropped_rules[0].contains("rule 1 for web get 500") && routes[0].1.has_usable_rule);
+}
+
+#[test]
+fn grpc_method_match_needs_new_sidecar_only_next_to_service_match() {
+    let index = index();
+    for (other, expected) in [("{service: a.B}", Some("Get")), ("{service: a.B, method: Put}", None)] {
+        let rule = |method| {
+            format!("{{matches: [{{method: {method}}}], backendRefs: [{{name: next, port: 7070}}]}}")
+        };
+        let spec = format!("{{{WEB_PARENT_REFS}, rules: [{}, {}]}}", rule("{method: Get}"), rule(other));
+        testing::add_route::<true>(&index, "shop", "r", &spec);
+        let config = resolve_default(&index).config;
+        assert_eq!(config.http[0].routes[0].matches[0].grpc_method.as_deref(), expected);
+        assert_eq!(config.required_version() == 5, expected.is_some());
+    }
+}
+
+#[test]
+fn named_grant_allows_one_service_without_role() {
+    let index = index();
+    testing::add_service(&index, "private", "other", &[("http", 80)]);
+    let from = json!({"group": "gateway.networking.k8s.io", "kind": "HTTPRoute", "namespace": "shop"});
+    testing::add_grant(&index, "private", &from, &json!({"group": "", "kind": "Service", "name": "web"}));
+    let backends = "[{name: web, namespace: private, port: 80}, {name: other, namespace: private, port: 80}]";
+    testing::add_http_route(
+        &index,
+        "shop",
+        "r",
+        &format!("{{{WEB_PARENT_REFS}, rules: [{{backendRefs: {backends}}}]}}"),
+    );
+    let ResolvedPolicy { config, routes, endpoint_slice_namespaces, .. } = resolve_default(&index);
+    let services: Vec<_> =
+        config.services().map(|service| (&*service.name, service.endpoints_optional)).collect();
+    assert_eq!(services, [("web", true)]);
+    assert!(!endpoint_slice_namespaces.contains("private"));
+    let [denied] = &routes[0].1.unresolved_refs[..] else { panic!("{routes:?}") };
+    assert_eq!(denied.reason, "RefNotPermitted");
+}
+
+#[test]
 fn renames_duplicate_rule_names() {
     let index = index();
     let rule = |path: &str| {

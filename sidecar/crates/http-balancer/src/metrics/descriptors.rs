@@ -50,6 +50,11 @@ crds::metrics! {
          selected (empty for a route without a split)",
         "While shifting traffic to a new version: its site should not have a larger share of `5xx` than the others";
 
+    pub(crate) ROUTE_DURATION: Histogram = "sidecar_http_route_request_duration_seconds", &["listener", "route", "site"],
+        "Time from receiving the headers of a forwarded request to the last byte of its response, by route \
+         and by the site that its traffic split selected. A series appears with its first request",
+        "While shifting traffic to a new version: to compare its latency with that of the other sites";
+
     pub(crate) CANARY_WITHDRAWN: Gauge = "sidecar_http_route_withdrawn", &["listener", "route", "site"],
         "Whether a canary is currently withdrawn from the route, because its error rate is \
          significantly higher than that of the other sites",

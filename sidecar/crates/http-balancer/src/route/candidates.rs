@@ -9,7 +9,7 @@ use std::{borrow::Cow, cmp::Reverse, collections::HashMap};
 use crds::config::{AnchoredRegex, FieldMatch, FieldMatchType, HttpMethod, RouteMatch};
 use sidecar_net::problem::Problem;
 
-use super::view::RequestView;
+use super::{path::split_target, view::RequestView};
 
 #[derive(Debug, Default)]
 pub(super) struct CandidateSet {
@@ -33,6 +33,7 @@ struct FieldIndex {
 #[derive(Debug)]
 pub(super) struct MatchCandidate {
     pub(super) route_index: usize,
+    grpc_method: Option<AnchoredRegex>,
     method: Option<HttpMethod>,
     fields: Vec<(RequestField, ValueMatcher)>,
     /// Number of entries in `fields` that are headers.
@@ -113,17 +114,34 @@ impl MatchCandidate {
         fields.extend(compile_all(&config.query_params, "queryParams", |name| {
             RequestField::QueryParam(name.to_owned())
         }));
-        Self { route_index: route, method: config.method, fields, header_count: config.headers.len() }
+        let grpc_method = config.grpc_method.as_ref();
+        let grpc_method =
+            grpc_method.and_then(|method| compile_regex(method, &format!("{field}.grpcMethod"), problems));
+        Self {
+            route_index: route,
+            grpc_method,
+            method: config.method,
+            fields,
+            header_count: config.headers.len(),
+        }
     }
 
-    /// Returns the sort key for precedence: a method match first, then more headers, then more query
-    /// parameters.
-    pub(super) fn precedence(&self) -> (bool, Reverse<usize>, Reverse<usize>) {
-        (self.method.is_none(), Reverse(self.header_count), Reverse(self.fields.len()))
+    /// Returns the sort key for precedence: a gRPC method match first, then a method match, then more headers,
+    /// then more query parameters.
+    pub(super) fn precedence(&self) -> (bool, bool, Reverse<usize>, Reverse<usize>) {
+        (
+            self.grpc_method.is_none(),
+            self.method.is_none(),
+            Reverse(self.header_count),
+            Reverse(self.fields.len()),
+        )
     }
 
     pub(super) fn matches(&self, request: &RequestView<'_>, query: &[u8]) -> bool {
         self.method.is_none_or(|method| method.as_str().as_bytes() == request.head.method())
+            && self.grpc_method.as_ref().is_none_or(|method| {
+                grpc_method_name(request.head.path()).is_some_and(|name| method.is_match(name))
+            })
             && self.fields.iter().all(|(field, expected)| {
                 field.extract(request, query).is_some_and(|value| expected.matches(&value))
             })
@@ -169,6 +187,13 @@ impl ValueMatcher {
             Self::Regex(expression) => expression.is_match(value),
         }
     }
+}
+
+/// Returns the method name if the request target has the form `/SERVICE/METHOD`.
+fn grpc_method_name(target: &[u8]) -> Option<&[u8]> {
+    let (path, _) = split_target(target);
+    let mut segments = path.strip_prefix(b"/")?.split(|byte| *byte == b'/');
+    segments.nth(1).filter(|_| segments.next().is_none())
 }
 
 /// Compiles a regular expression that must match an entire value. Adds any error to `problems`.

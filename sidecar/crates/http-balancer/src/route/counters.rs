@@ -3,13 +3,14 @@
 use std::{
     ops::Add,
     sync::{
-        LazyLock,
+        LazyLock, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use crds::config::HttpRoute;
+use sidecar_core::telemetry::histogram::Histogram;
 
 use super::canary::{CanaryBackoff, RecentRequests, RequestCounts};
 use crate::metrics::status_class_index;
@@ -23,6 +24,8 @@ pub(crate) struct RouteCounters {
     name: String,
     /// One entry per site in the route's traffic split.
     sites: Vec<SiteCounters>,
+    /// The position in `sites` of each of the route's `backendRefs`, which may name a site more than once.
+    site_positions: Vec<usize>,
     /// Counts requests that were not assigned to a specific site.
     without_site: SiteCounters,
     has_canary: bool,
@@ -33,6 +36,8 @@ pub(crate) struct RouteCounters {
 struct SiteCounters {
     name: String,
     responses: [AtomicU64; 5],
+    /// Allocated with the first response, so that unused routes stay small.
+    durations: OnceLock<Box<Histogram>>,
     recent: RecentRequests,
     /// Present only for a canary.
     canary: Option<CanaryBackoff>,
@@ -44,20 +49,29 @@ pub(crate) struct RouteSiteStats<'a> {
     pub(crate) site: &'a str,
     /// Counts by status class, from 1xx to 5xx.
     pub(crate) responses: [u64; 5],
+    pub(crate) durations: Option<&'a Histogram>,
     /// Whether the canary is withdrawn, or `None` if the site is not a canary.
     pub(crate) is_withdrawn: Option<bool>,
 }
 
 impl RouteCounters {
     pub(super) fn new(route: &HttpRoute) -> Self {
-        let sites = route.backend_refs.iter().map(|backend| SiteCounters {
-            name: backend.name.clone(),
-            canary: backend.canary.then(CanaryBackoff::default),
-            ..SiteCounters::default()
-        });
+        let mut sites: Vec<SiteCounters> = Vec::new();
+        let mut site_positions = Vec::new();
+        for backend in &route.backend_refs {
+            let position = sites.iter().position(|site| site.name == backend.name).unwrap_or(sites.len());
+            if position == sites.len() {
+                sites.push(SiteCounters { name: backend.name.clone(), ..SiteCounters::default() });
+            }
+            if backend.canary {
+                sites[position].canary.get_or_insert_default();
+            }
+            site_positions.push(position);
+        }
         Self {
             name: route.name.clone(),
-            sites: sites.collect(),
+            sites,
+            site_positions,
             without_site: SiteCounters::default(),
             has_canary: route.backend_refs.iter().any(|backend| backend.canary),
         }
@@ -67,20 +81,25 @@ impl RouteCounters {
     /// weights may differ.
     pub(super) fn is_reusable_for(&self, route: &HttpRoute) -> bool {
         let sites = route.backend_refs.iter().map(|backend| (&backend.name, backend.canary));
-        self.name == route.name && self.sites.iter().map(|site| (&site.name, site.canary.is_some())).eq(sites)
+        let counted = self.site_positions.iter().map(|position| &self.sites[*position]);
+        self.name == route.name && counted.map(|site| (&site.name, site.canary.is_some())).eq(sites)
+    }
+
+    fn site(&self, site_index: Option<usize>) -> &SiteCounters {
+        site_index.map_or(&self.without_site, |site_index| &self.sites[self.site_positions[site_index]])
+    }
+
+    pub(super) fn record_duration(&self, site_index: Option<usize>, duration: Duration) {
+        self.site(site_index).durations.get_or_init(Box::default).observe(duration);
     }
 
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    pub(super) fn has_sites(&self) -> bool {
-        !self.sites.is_empty()
-    }
-
     /// Records a response. If that withdraws a canary, returns the length of the withdrawal.
     pub(super) fn record_response(&self, site_index: Option<usize>, status: u16) -> Option<Duration> {
-        let site = site_index.map_or(&self.without_site, |site_index| &self.sites[site_index]);
+        let site = self.site(site_index);
         site.responses[status_class_index(status)].fetch_add(1, Ordering::Relaxed);
         if !self.has_canary {
             return None;
@@ -98,11 +117,11 @@ impl RouteCounters {
 
     /// Returns `true` if the site at `site_index` is a canary that is currently withdrawn.
     pub(super) fn is_canary_withdrawn(&self, site_index: usize) -> bool {
-        self.has_canary && self.sites[site_index].is_withdrawn() == Some(true)
+        self.has_canary && self.site(Some(site_index)).is_withdrawn() == Some(true)
     }
 
     pub(super) fn site_name(&self, site_index: usize) -> &str {
-        &self.sites[site_index].name
+        &self.site(Some(site_index)).name
     }
 
     /// Returns the stats of each site, or of the whole route if it has no sites.
@@ -111,6 +130,7 @@ impl RouteCounters {
         sites.map(|site| RouteSiteStats {
             site: &site.name,
             responses: site.responses.each_ref().map(|count| count.load(Ordering::Relaxed)),
+            durations: site.durations.get().map(Box::as_ref),
             is_withdrawn: site.is_withdrawn(),
         })
     }

@@ -34,6 +34,12 @@ impl HeaderEdits {
         edits
     }
 
+    /// Adds edits that apply after the existing ones.
+    pub(super) fn append(&mut self, later: Self) {
+        later.apply_to_header_lines(&mut self.lines);
+        self.removed.extend(later.removed);
+    }
+
     /// Applies the edits to `header_lines`, the headers that the sidecar itself adds to a request.
     pub(crate) fn apply_to_header_lines(&self, header_lines: &mut Vec<u8>) {
         if !self.removed.is_empty() && !header_lines.is_empty() {

@@ -5,12 +5,15 @@
 
 mod canary;
 mod candidates;
+mod cors;
 mod counters;
 mod edits;
+mod filter_set;
 mod matches;
 mod mirror;
 mod path;
 mod redirect;
+mod session;
 mod split;
 mod table;
 mod view;
@@ -20,28 +23,29 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use crds::config::{BackendSource, HttpListener, HttpRoute, RouteFilterType, RouteTimeouts};
-use sidecar_core::balance::SiteId;
-use sidecar_net::problem::Problem;
+use crds::config::{BackendRef, BackendSource, HttpListener, HttpRoute, RouteTimeouts};
+use sidecar_core::balance::{BackendPicker, SiteId};
+use sidecar_net::{clock::since_epoch, problem::Problem};
 
 pub(super) use self::{
-    counters::RouteCounters, edits::HeaderEdits, matches::PublicRequestMatcher, mirror::Mirror,
-    view::RequestView,
+    counters::RouteCounters, matches::PublicRequestMatcher, mirror::Mirror, view::RequestView,
 };
 use self::{
-    edits::PathEdit,
-    redirect::Redirect,
+    filter_set::FilterSet,
+    session::{Session, SessionPolicy},
     split::{SelectedSite, SiteEligibility, TrafficSplit},
     table::{MatchedRoute, RouteTable},
 };
 use super::{
-    message::{Method, RequestHead},
+    context::{HasBackend, RequestContext},
+    message::{Method, RequestHead, ResponseHead},
+    metrics::BackendCounters,
     reply::{LocalReply, Rejection},
     retry::RetryPolicy,
-    settings::Timeouts,
+    settings::{Timeouts, TotalTimeoutSetting},
 };
 
 /// A very long timeout that replaces a configured timeout of `0s`, which means no timeout.
@@ -69,23 +73,25 @@ pub(super) struct Route {
     split: TrafficSplit,
     /// Whether requests for a site that is down go to the route's other sites.
     skips_down_sites: bool,
-    request_edits: HeaderEdits,
-    response_edits: HeaderEdits,
-    redirect: Option<Redirect>,
-    host_rewrite: Option<String>,
-    path_rewrite: Option<PathEdit>,
+    /// The route's own filters.
+    filters: FilterSet,
+    /// One entry per item of the route's `backendRefs`.
+    sites: Vec<SiteId>,
+    /// The filters of each site that has its own, combined with those of the route.
+    site_filters: Vec<Option<Box<FilterSet>>>,
+    /// For each site, the error message if its backend reference is invalid.
+    site_errors: Vec<Option<String>>,
+    session_policy: Option<SessionPolicy>,
     timeouts: RouteTimeouts,
     retry: RetryPolicy,
-    mirrors: Box<[Mirror]>,
-    /// One entry per site of the route: the error message if the site's backend reference is invalid.
-    site_errors: Vec<Option<String>>,
     counters: Arc<RouteCounters>,
 }
 
 /// The outcome of routing a request.
 pub(super) enum RouteDecision<'a> {
     Forward(RoutedRequest<'a>),
-    Redirect(&'a Route, LocalReply),
+    /// A redirect or the response to a CORS preflight request, with the index of the selected site, if any.
+    Respond(&'a Route, Option<usize>, LocalReply),
     /// The selected site, given by its index in the route, is invalid.
     InvalidSite(&'a Route, usize, Rejection),
 }
@@ -95,6 +101,8 @@ pub(super) enum RouteDecision<'a> {
 pub(super) struct RoutedRequest<'a> {
     /// `None` if the listener has no routes.
     pub(super) route: Option<&'a Route>,
+    /// The filters of the route and of the selected site.
+    pub(super) filters: Option<&'a FilterSet>,
     /// The only site that may serve the request. If `None`, the listener's failover order applies.
     pub(super) site: Option<SiteId>,
     /// Index of the site within the route.
@@ -146,14 +154,13 @@ impl ListenerRoutes {
         Ok(Some(Self { listener: config.name.clone(), table, routes }))
     }
 
-    /// Matches a request to a route and selects its destination.
-    /// \n`is_tls` tells whether the client uses TLS, `is_site_up` whether a site has healthy backends, and
-    /// `random(n)` must return a number below `n`.
+    /// Matches a request to a route and selects its destination. If the request continues a session, its
+    /// backend is recorded in `context`. `random(n)` must return a number below `n`.
     pub(super) fn route(
         &self,
         request: &RequestView<'_>,
-        is_tls: bool,
-        is_site_up: impl Fn(SiteId) -> bool,
+        context: &RequestContext,
+        picker: &BackendPicker<BackendCounters>,
         random: impl FnOnce(usize) -> usize,
     ) -> Result<RouteDecision<'_>, Rejection> {
         let head = request.head;
@@ -165,12 +172,29 @@ impl ListenerRoutes {
             return Err(Rejection::NoRoute { listener: self.listener.clone() });
         };
         let route = &self.routes[route_index];
-        if let Some(redirect) = &route.redirect {
-            let response = redirect.build_response(head, is_tls, &path, prefix_len);
-            return Ok(RouteDecision::Redirect(route, response));
+        let site_index = match route.find_session(request, picker) {
+            Some(Session { site_index, backend_id }) => {
+                context.session_backend_id.set(Some(backend_id));
+                site_index
+            }
+            None if route.sites.is_empty() => None,
+            None => Some(
+                route.select_site(request, picker, random).ok_or_else(|| self.zero_weight_error(route))?,
+            ),
+        };
+        let filters =
+            site_index.and_then(|index| route.site_filters[index].as_deref()).unwrap_or(&route.filters);
+        if let Some(reply) = filters.cors.as_ref().and_then(|cors| cors.answer_preflight(head)) {
+            return Ok(RouteDecision::Respond(route, site_index, reply));
         }
-        route.request_edits.check_signature(head)?;
-        let path = match &route.path_rewrite {
+        if let Some(redirect) = &filters.redirect {
+            let is_tls = context.original_client.get().is_tls;
+            let mut reply = redirect.build_response(head, is_tls, &path, prefix_len);
+            filters.cors.iter().for_each(|cors| cors.edit_local_reply(head, &mut reply));
+            return Ok(RouteDecision::Respond(route, site_index, reply));
+        }
+        filters.request_edits.check_signature(head)?;
+        let path = match &filters.path_rewrite {
             Some(edit) => Some(edit.apply(head, &path, prefix_len)),
             None => {
                 self.path_may_escape_route(request, raw_path, route_index).then(|| [&*path, query].concat())
@@ -179,25 +203,7 @@ impl ListenerRoutes {
         if path.is_some() && head.signature().covers_target() {
             return Err(Rejection::SignedHeaderConflict { field: "the path".to_owned() });
         }
-        let selected = match route.counters.has_sites() {
-            false => None,
-            true => {
-                let eligibility = |selected: SelectedSite| match route.skips_down_sites
-                    && !is_site_up(selected.site)
-                {
-                    true => SiteEligibility::Down,
-                    false if route.counters.is_canary_withdrawn(selected.index) => SiteEligibility::Withdrawn,
-                    false => SiteEligibility::Healthy,
-                };
-                Some(
-                    route
-                        .split
-                        .select(request, eligibility, random)
-                        .ok_or_else(|| self.zero_weight_error(route))?,
-                )
-            }
-        };
-        if let Some(SelectedSite { index: site_index, .. }) = selected
+        if let Some(site_index) = site_index
             && let Some(reason) = route.site_errors[site_index].clone()
         {
             let listener = self.listener.clone();
@@ -205,9 +211,9 @@ impl ListenerRoutes {
             let rejection = Rejection::InvalidRoute { listener, route: name, reason };
             return Ok(RouteDecision::InvalidSite(route, site_index, rejection));
         }
-        let site_index = selected.map(|selected| selected.index);
-        let site = selected.map(|selected| selected.site);
-        Ok(RouteDecision::Forward(RoutedRequest { route: Some(route), site, site_index, path }))
+        let site = site_index.map(|index| route.sites[index]);
+        let filters = Some(filters);
+        Ok(RouteDecision::Forward(RoutedRequest { route: Some(route), filters, site, site_index, path }))
     }
 
     /// Returns `true` if a backend could interpret `path` as one that does not belong to this route.
@@ -232,7 +238,13 @@ impl ListenerRoutes {
 
     /// Returns `true` if any route mirrors requests.
     pub(super) fn has_mirrors(&self) -> bool {
-        self.routes.iter().any(|route| !route.mirrors.is_empty())
+        let of_sites =
+            self.routes.iter().flat_map(|route| route.site_filters.iter().flatten().map(Box::as_ref));
+        self.routes
+            .iter()
+            .map(|route| &route.filters)
+            .chain(of_sites)
+            .any(|filters| !filters.mirrors.is_empty())
     }
 
     /// Returns a message for each canary that is currently withdrawn from traffic because of its failure
@@ -265,28 +277,54 @@ impl Route {
         site_errors: Vec<Option<String>>,
         counters: Option<Arc<RouteCounters>>,
     ) -> Self {
-        let find = |kind| config.filters.iter().find(|filter| filter.kind == kind);
-        let request = find(RouteFilterType::RequestHeaderModifier);
-        let request = HeaderEdits::new(request.and_then(|filter| filter.request_header_modifier.as_ref()));
-        let response = find(RouteFilterType::ResponseHeaderModifier);
-        let response = HeaderEdits::new(response.and_then(|filter| filter.response_header_modifier.as_ref()));
-        let redirect =
-            find(RouteFilterType::RequestRedirect).and_then(|filter| filter.request_redirect.as_ref());
-        let rewrite = find(RouteFilterType::UrlRewrite).and_then(|filter| filter.url_rewrite.as_ref());
+        let site_filters = |backend: &BackendRef| {
+            let combined = config.filters.iter().chain(&backend.filters);
+            (!backend.filters.is_empty()).then(|| Box::new(FilterSet::new(combined)))
+        };
         Self {
             split: TrafficSplit::new(config),
             skips_down_sites: config.fails_over_to_other_sites(),
-            request_edits: request,
-            response_edits: response,
-            redirect: redirect.map(Redirect::new),
-            host_rewrite: rewrite.and_then(|rewrite| Some(rewrite.hostname.as_ref()?.as_str().to_owned())),
-            path_rewrite: rewrite.and_then(|rewrite| PathEdit::new(rewrite.path.as_ref()?)),
+            filters: FilterSet::new(&config.filters),
+            sites: config.backend_refs.iter().map(|backend| SiteId::from_name(&backend.name)).collect(),
+            site_filters: config.backend_refs.iter().map(site_filters).collect(),
+            site_errors,
+            session_policy: config
+                .session_persistence
+                .as_ref()
+                .map(|session| SessionPolicy::new(config, session)),
             timeouts: config.timeouts.clone(),
             retry,
-            mirrors: config.mirrors().map(Mirror::new).collect(),
-            site_errors,
             counters: counters.unwrap_or_else(|| Arc::new(RouteCounters::new(config))),
         }
+    }
+
+    /// Returns the session that the request continues. A session ends if its canary is withdrawn.
+    fn find_session(
+        &self,
+        request: &RequestView<'_>,
+        picker: &BackendPicker<BackendCounters>,
+    ) -> Option<Session> {
+        let session = self.session_policy.as_ref()?.find(request, &self.sites, picker, since_epoch())?;
+        session.site_index.is_none_or(|index| !self.counters.is_canary_withdrawn(index)).then_some(session)
+    }
+
+    /// Selects a site by weight and returns its index. Returns `None` if all weights are zero.
+    fn select_site(
+        &self,
+        request: &RequestView<'_>,
+        picker: &BackendPicker<BackendCounters>,
+        random: impl FnOnce(usize) -> usize,
+    ) -> Option<usize> {
+        let eligibility = |selected: SelectedSite| {
+            if self.skips_down_sites && !picker.is_site_available(selected.site) {
+                SiteEligibility::Down
+            } else if self.counters.is_canary_withdrawn(selected.index) {
+                SiteEligibility::Withdrawn
+            } else {
+                SiteEligibility::Healthy
+            }
+        };
+        self.split.select(request, eligibility, random).map(|selected| selected.index)
     }
 
     pub(super) fn name(&self) -> &str {
@@ -298,7 +336,7 @@ impl Route {
         let RouteTimeouts { request, backend_request } = &self.timeouts;
         if let Some(total) = request {
             timeouts.total = Some(total.as_std()).filter(|total| !total.is_zero());
-            timeouts.is_total_from_route = true;
+            timeouts.total_setting = TotalTimeoutSetting::RouteRequest;
         }
         if let Some(limit) = backend_request.map(|limit| limit.as_std()) {
             timeouts.first_byte = if limit.is_zero() { UNLIMITED_TIMEOUT } else { limit };
@@ -311,22 +349,9 @@ impl Route {
         &self.retry
     }
 
-    pub(super) fn host_rewrite(&self) -> Option<&str> {
-        self.host_rewrite.as_deref()
-    }
-
-    pub(super) fn mirrors(&self) -> &[Mirror] {
-        &self.mirrors
-    }
-
-    /// Returns the edits to request headers.
-    pub(super) fn request_edits(&self) -> &HeaderEdits {
-        &self.request_edits
-    }
-
-    /// Returns the edits to response headers.
-    pub(super) fn response_edits(&self) -> &HeaderEdits {
-        &self.response_edits
+    /// Returns the time allowed for one attempt, up to the end of its response.
+    pub(super) fn attempt_timeout(&self) -> Option<Duration> {
+        self.timeouts.backend_request.map(|limit| limit.as_std()).filter(|limit| !limit.is_zero())
     }
 
     pub(super) fn record_response(&self, site_index: Option<usize>, status: u16) {
@@ -353,13 +378,46 @@ impl RoutedRequest<'_> {
         }
     }
 
+    /// Records the status and duration of a request that began at `started_at`.
+    pub(super) fn record_completion(&self, status: u16, started_at: Instant) {
+        if let Some(route) = self.route {
+            route.record_response(self.site_index, status);
+            // The lifetime of an upgraded connection is not a latency.
+            if status != 101 {
+                route.counters.record_duration(self.site_index, started_at.elapsed());
+            }
+        }
+    }
+
+    /// Applies the filters to the response, and starts a session if the request did not continue one.
+    pub(super) fn edit_response(
+        &self,
+        request: &RequestHead,
+        context: &RequestContext,
+        response: &mut ResponseHead,
+    ) {
+        let (Some(route), Some(filters)) = (self.route, self.filters) else { return };
+        response.edit_headers(&filters.response_edits.removed, &filters.response_edits.lines);
+        if let Some(cors) = &filters.cors {
+            cors.edit_response(request, response);
+        }
+        if let Some(policy) = &route.session_policy
+            && let Some(backend) = context.backend.borrow().as_deref().map(HasBackend::backend)
+            && context.session_backend_id.get() != Some(backend.id)
+        {
+            let line = policy.start(backend, context.original_client.get().is_tls, since_epoch());
+            response.edit_headers(&[], line.as_bytes());
+        }
+    }
+
     /// Returns `true` if the request must go through the cache. Writes always do, because they invalidate
     /// cached data. All routes share one cache, so a read uses it only if its route cannot affect the
     /// response.
     pub(super) fn should_use_cache(&self, request: &RequestHead) -> bool {
-        let is_plain = |route: &Route| route.host_rewrite.is_none() && route.request_edits.is_empty();
+        let is_plain =
+            |filters: &FilterSet| filters.host_rewrite.is_none() && filters.request_edits.is_empty();
         request.method == Method::Other
-            || self.site.is_none() && self.path.is_none() && self.route.is_none_or(is_plain)
+            || self.site.is_none() && self.path.is_none() && self.filters.is_none_or(is_plain)
     }
 }
 

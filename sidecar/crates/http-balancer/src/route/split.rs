@@ -18,6 +18,8 @@ struct WeightedSite {
     /// Index of the site within the route.
     index: usize,
     site: SiteId,
+    /// Identifies the entry in rendezvous hashing. A site can have several entries with different filters.
+    hash_id: u64,
     weight: u32,
 }
 
@@ -42,10 +44,11 @@ pub(super) enum SiteEligibility {
 impl TrafficSplit {
     pub(super) fn new(route: &HttpRoute) -> Self {
         let refs = route.backend_refs.iter().enumerate().filter(|(_, backend)| backend.weight > 0);
-        let weighted = |(index, backend): (usize, &BackendRef)| WeightedSite {
-            index,
-            site: SiteId::from_name(&backend.name),
-            weight: backend.weight,
+        let weighted = |(index, backend): (usize, &BackendRef)| {
+            let site = SiteId::from_name(&backend.name);
+            let earlier = route.backend_refs[..index].iter().filter(|other| other.name == backend.name);
+            let hash_id = site.as_u64().wrapping_add(earlier.count() as u64);
+            WeightedSite { index, site, hash_id, weight: backend.weight }
         };
         Self { sites: refs.map(weighted).collect(), split_by: route.split_by.clone() }
     }
@@ -89,7 +92,7 @@ impl WeightedSite {
     /// Returns the site's score for a key under weighted rendezvous hashing. Sites win keys in proportion to
     /// their weights, and raising a weight only moves keys to that site.
     fn score(&self, affinity_key: u64) -> f64 {
-        let mixed = stable_hash(&[affinity_key.to_le_bytes(), self.site.as_u64().to_le_bytes()].concat());
+        let mixed = stable_hash(&[affinity_key.to_le_bytes(), self.hash_id.to_le_bytes()].concat());
         // Uniformly distributed, strictly between 0 and 1.
         let uniform = ((mixed >> 12) as f64 + 0.5) / (1u64 << 52) as f64;
         -f64::from(self.weight) / uniform.ln()
@@ -104,11 +107,7 @@ fn affinity_hash(request: &RequestView<'_>, by: &SplitBy) -> Option<u64> {
     if let Some(name) = &by.header {
         return request.header(name).filter(|value| !value.is_empty()).map(|value| stable_hash(&value));
     }
-    let name = by.cookie.as_ref()?.as_bytes();
-    let mut cookies =
-        request.head.fields.get_all("cookie").flat_map(|cookies| cookies.split(|byte| *byte == b';'));
-    let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(name)?.strip_prefix(b"="));
-    value.filter(|value| !value.is_empty()).map(stable_hash)
+    request.cookies(by.cookie.as_ref()?).next().filter(|value| !value.is_empty()).map(stable_hash)
 }
 
 #[cfg(test)]

@@ -207,6 +207,24 @@ mod tests {
     }
 
     #[test]
+    fn grpc_service_outranks_method() {
+        let table = table(
+            "[[{headers: [{name: x, value: '1'}]}], [{grpcMethod: Get}], [{grpcMethod: Get, headers: [{name: y, value: '1'}]}], \
+             [{path: {value: /a.Orders}}], [{path: {type: Exact, value: /a.Orders/Put}}]]",
+        );
+        for (head, expected) in [
+            ("POST /a.Orders/Put HTTP/1.1", Some(4)),
+            ("POST /a.Orders/Get HTTP/1.1\ny: 1", Some(3)),
+            ("POST /a.Users/Get HTTP/1.1\ny: 1", Some(2)),
+            ("POST /a.Users/Get HTTP/1.1\nx: 1", Some(1)),
+            ("POST /a.Users/GetAll HTTP/1.1\nx: 1", Some(0)),
+            ("POST /a/Get/b HTTP/1.1", None),
+        ] {
+            assert_eq!(find(&table, head).map(|matched| matched.route_index), expected, "{head}");
+        }
+    }
+
+    #[test]
     fn header_match_uses_full_joined_value() {
         let table = table(
             "[[{method: GET, headers: [{name: x, type: RegularExpression, value: 'a+'}]}], [{headers: [{name: X, value: 'b, c, d'}]}], \

@@ -43,6 +43,13 @@ impl<'a> RequestView<'a> {
             None => join_values(self.head.fields.get_all(name)),
         }
     }
+
+    /// Returns the value of each cookie with this name.
+    pub(super) fn cookies(&self, name: &str) -> impl Iterator<Item = &[u8]> {
+        let cookies = self.head.fields.get_all("cookie").flat_map(|line| line.split(|byte| *byte == b';'));
+        cookies
+            .filter_map(move |cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+    }
 }
 
 fn join_values<'a>(mut values: impl Iterator<Item = &'a [u8]>) -> Option<Cow<'a, [u8]>> {

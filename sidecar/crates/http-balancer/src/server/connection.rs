@@ -207,6 +207,17 @@ impl ServerConnection {
         rejection: &Rejection,
         has_unread_body: bool,
     ) -> NextAction {
+        let response = self.record_rejection(worker, request, rejection);
+        self.send_reply(worker, request, &response, has_unread_body).await
+    }
+
+    /// Counts a rejection, and returns the reply to send for it.
+    pub(super) fn record_rejection(
+        &self,
+        worker: &HttpWorker,
+        request: &RequestHead,
+        rejection: &Rejection,
+    ) -> LocalReply {
         if matches!(rejection, Rejection::BadRequest(BadRequest::ChunkMetadataTooLarge)) {
             worker
                 .upstream
@@ -233,7 +244,7 @@ impl ServerConnection {
         {
             response.extra_headers.extend([reply::UNPROCESSED_HEADER, ": ", client, "\r\n"]);
         }
-        self.send_reply(worker, request, &response, has_unread_body).await
+        response
     }
 
     /// Sends a local reply. `has_unread_body` means that the client may still be sending.

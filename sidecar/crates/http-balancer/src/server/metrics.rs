@@ -213,6 +213,14 @@ fn encode_listener_counters(
         })
     });
     encode_family(encoder, &descriptors::ROUTE_REQUESTS, routed)?;
+    let mut durations = descriptors::ROUTE_DURATION.encode(encoder)?;
+    for (listener, route, counts) in &routes {
+        let Some(histogram) = counts.durations else { continue };
+        let totals = Histogram::sum_all(iter::once(histogram));
+        let labels = [("listener", *listener), ("route", *route), ("site", counts.site)];
+        let mut series = durations.encode_family(&labels)?;
+        series.encode_histogram::<NoLabelSet>(totals.sum_seconds, totals.count, &totals.buckets, None)?;
+    }
     let withdrawn = routes.iter().filter_map(|(listener, route, counts)| {
         let labels = [("listener", *listener), ("route", *route), ("site", counts.site)];
         Some((labels, MetricValue::Count(counts.is_withdrawn?.into())))
@@ -292,6 +300,7 @@ pub fn metric_groups() -> [MetricGroup; 4] {
                 &descriptors::PROTECTIVE_LIMIT_HITS,
                 &descriptors::RATE_LIMITED,
                 &descriptors::ROUTE_REQUESTS,
+                &descriptors::ROUTE_DURATION,
                 &descriptors::CANARY_WITHDRAWN,
                 &descriptors::MIRRORED_REQUESTS,
                 &descriptors::SERVING_SITE,

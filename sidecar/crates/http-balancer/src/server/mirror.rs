@@ -15,7 +15,7 @@ use crate::{
     downstream::Downstream,
     message::RequestEdits,
     metrics::MirrorResult,
-    route::{Mirror, Route},
+    route::Mirror,
     settings::Timeouts,
     stream::{BodyTap as _, MirrorFanout, MirroredBody, RequestUpload, Transport},
     upstream::{UpstreamRequest, forward},
@@ -45,12 +45,12 @@ struct MirrorRequest {
     peer: Rc<DownstreamPeer>,
 }
 
-/// Spawns the mirrored requests that `route` asks for. The body is copied to them as it is sent to the
+/// Spawns a mirrored request for each of `mirrors` that samples it. The body is copied to them as it is sent to the
 /// primary backend.
 pub(super) fn spawn_mirrors(
     worker: &Rc<HttpWorker>,
     filters: &WorkerFilters,
-    route: &Route,
+    mirrors: &[Mirror],
     client: &Downstream,
     upload: &mut RequestUpload,
     upstream_request: &UpstreamRequest<'_>,
@@ -63,7 +63,7 @@ pub(super) fn spawn_mirrors(
     while tasks.try_join_next().is_some() {}
     let mut mirroring = MirrorFanout::new(&worker.mirrors.buffer_usage);
     let is_sampled = |mirror: &&Mirror| mirror.should_mirror(|bound| worker.upstream.random_below(bound));
-    for mirror in route.mirrors().iter().filter(is_sampled) {
+    for mirror in mirrors.iter().filter(is_sampled) {
         if tasks.len() >= MAX_INFLIGHT_MIRRORS {
             worker.counters.record_mirror(MirrorResult::Skipped);
             continue;

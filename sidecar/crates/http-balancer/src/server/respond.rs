@@ -113,7 +113,12 @@ async fn handle_request(
         let mut forwarding = pin!(async {
             match handler.fetch(&routed, &upstream_request, response).await {
                 Ok(exchange) => {
-                    edit_response(response, &routed, changes);
+                    if let Some(route) = routed.route {
+                        handler.apply_route_to_response(route, &routed, &exchange, response);
+                    }
+                    if !changes.response_headers.is_empty() {
+                        response.edit_headers(&[], changes.response_headers.as_bytes());
+                    }
                     handler.relay(exchange, inflight, &upstream_request, response).await
                 }
                 Err(failure) => {
@@ -136,7 +141,7 @@ async fn handle_request(
     };
 
     if let Some(status) = handler.connection.downstream.context.effective_status() {
-        routed.record_response(status);
+        routed.record_completion(status, handler.log.started_at());
     }
     handler.log.finish(matches!(next, NextAction::Disconnected));
     next
@@ -216,23 +221,19 @@ impl<'a> RequestHandler<'a> {
             identity_headers: self.filters.identity_headers(),
             added_header_lines: &changes.added_headers,
         };
-        let is_tls = client.context.original_client.get().is_tls;
         let random = |bound| upstream.random_below(bound);
-        match routes
-            .route(&view, is_tls, |site| picker.is_site_available(site), random)
-            .map_err(FilterResponse::Rejection)?
-        {
+        match routes.route(&view, &client.context, picker, random).map_err(FilterResponse::Rejection)? {
             RouteDecision::Forward(routed) => {
-                if let Some(route) = routed.route {
+                if let (Some(route), Some(filters)) = (routed.route, routed.filters) {
                     self.log.set_route(route.name());
                     client.deadlines.override_timeouts(route.override_timeouts(client.deadlines.timeouts));
-                    route.request_edits().apply_to_header_lines(&mut changes.added_headers);
+                    filters.request_edits.apply_to_header_lines(&mut changes.added_headers);
                 }
                 Ok(routed)
             }
-            RouteDecision::Redirect(route, response) => {
+            RouteDecision::Respond(route, index, response) => {
                 self.log.set_route(route.name());
-                route.record_response(None, response.status.as_u16());
+                route.record_response(index, response.status.as_u16());
                 Err(FilterResponse::Local(response))
             }
             RouteDecision::InvalidSite(route, index, rejection) => {
@@ -244,11 +245,11 @@ impl<'a> RequestHandler<'a> {
     }
 
     fn start_mirrors(&mut self, routed: &RoutedRequest<'_>, upstream_request: &UpstreamRequest<'_>) {
-        if let Some(route) = routed.route.filter(|route| !route.mirrors().is_empty()) {
+        if let Some(filters) = routed.filters.filter(|filters| !filters.mirrors.is_empty()) {
             mirror::spawn_mirrors(
                 self.worker,
                 self.filters,
-                route,
+                &filters.mirrors,
                 &self.connection.downstream,
                 &mut self.upload,
                 upstream_request,
@@ -285,6 +286,24 @@ impl<'a> RequestHandler<'a> {
                 ))
                 .await
             }
+        }
+    }
+
+    /// Applies the route's response filters and its per-try timeout to a response that has started.
+    fn apply_route_to_response(
+        &mut self,
+        route: &Route,
+        routed: &RoutedRequest<'_>,
+        exchange: &UpstreamExchange,
+        response: &mut ResponseHead,
+    ) {
+        let client = &mut self.connection.downstream;
+        routed.edit_response(self.request, &client.context, response);
+        // An upgrade is a complete response, however long the connection then stays open.
+        if let Some(limit) = route.attempt_timeout().filter(|_| response.status != 101)
+            && let Some(sent_at) = exchange.sent_at()
+        {
+            client.deadlines.limit_final_attempt(sent_at, limit);
         }
     }
 
@@ -347,7 +366,11 @@ impl<'a> RequestHandler<'a> {
                 // connection too. The client then reconnects and authenticates again.
                 let close =
                     is_framing_lost || !self.upload.discard(&mut client.stream) || self.had_pinned_connection;
-                self.connection.reject(self.worker, request, refusal, close).await
+                let mut reply = self.connection.record_rejection(self.worker, request, refusal);
+                if let Some(cors) = routed.filters.and_then(|filters| filters.cors.as_ref()) {
+                    cors.edit_local_reply(request, &mut reply);
+                }
+                self.connection.send_reply(self.worker, request, &reply, close).await
             }
         }
     }
@@ -383,11 +406,11 @@ fn build_upstream_request<'a>(
         edits: RequestEdits {
             omitted_headers: &changes.removed_headers,
             stripped_headers: filters.headers_to_strip(request),
-            route_edited_headers: routed.route.map_or(&[], |route| &route.request_edits().removed),
+            route_edited_headers: routed.filters.map_or(&[], |filters| &filters.request_edits.removed),
             forwarded_policy: changes.forwarding_policy,
             extra_lines: &changes.added_headers,
             signature_lines: None,
-            host: routed.route.and_then(Route::host_rewrite),
+            host: routed.filters.and_then(|filters| filters.host_rewrite.as_deref()),
             path: routed.path.as_deref(),
         },
         resume: None,
@@ -395,15 +418,5 @@ fn build_upstream_request<'a>(
         at_most_once: false,
         retry_policy: routed.route.map_or(&filters.retry, Route::retry_policy),
         signers: filters.signers(),
-    }
-}
-
-/// Applies the response header edits of the route and of the filters.
-fn edit_response(response: &mut ResponseHead, routed: &RoutedRequest<'_>, changes: &HeaderChanges) {
-    if let Some(headers) = routed.route.map(Route::response_edits) {
-        response.edit_headers(&headers.removed, &headers.lines);
-    }
-    if !changes.response_headers.is_empty() {
-        response.edit_headers(&[], changes.response_headers.as_bytes());
     }
 }

@@ -72,6 +72,11 @@ impl UpstreamExchange {
         self.selected_backend().map(|selected| selected.inflight_guard.backend().id)
     }
 
+    /// Returns when the request was sent to the backend, or `None` for a cached response.
+    pub(crate) fn sent_at(&self) -> Option<Instant> {
+        self.selected_backend().map(|selected| selected.sent_at)
+    }
+
     fn selected_backend(&self) -> Option<&SelectedBackend> {
         match &self.source {
             ResponseSource::Backend(selected) => Some(selected),

@@ -449,8 +449,12 @@ impl Forwarder<'_> {
                 |bound| self.upstream.random_below(bound),
             )
         };
-        let preferred = self.attempts.has_backend_timeout().then(|| self.pick_passing_last_check());
-        let mut picked = preferred.flatten().unwrap_or_else(|| pick(&self.attempts));
+        let preferred = match self.client.context.session_backend_id.get() {
+            _ if self.attempts.has_backend_timeout() => self.pick_passing_last_check(),
+            Some(id) => self.pick_session_backend(id),
+            None => None,
+        };
+        let mut picked = preferred.unwrap_or_else(|| pick(&self.attempts));
         if picked == PickResult::NoBackend && self.attempts.restore_retryable_backends() {
             picked = pick(&self.attempts);
         }
@@ -475,6 +479,16 @@ impl Forwarder<'_> {
         let Some(pool) = pool else { return Ok(None) };
         self.attempts.count_retry_for_failed_backend();
         Ok(Some(pool.pool_for_hop_chain(hops)))
+    }
+
+    /// Picks the backend of the request's session, unless it has been tried or is at capacity.
+    fn pick_session_backend(&self, id: u64) -> Option<PickResult> {
+        let picked = self.upstream.backends().picker.pick(
+            &self.pick_hint,
+            |backend| backend.id != id || self.attempts.excludes(backend),
+            |bound| self.upstream.random_below(bound),
+        );
+        matches!(picked, PickResult::Backend(_)).then_some(picked)
     }
 
     /// Picks an untried backend whose latest health check did not fail, if there is one.

@@ -42,13 +42,13 @@ async fn await_open_call_status(
 #[tokio::test]
 async fn grpc_message_names_expired_timeout() {
     let route = |timeouts: Value| json!({"routes": [{"name": "all", "timeouts": timeouts}]});
-    for (fields, expected, ends_after_head) in [
-        (json!({"timeouts": {"firstByte": "50ms", "idle": "200ms"}}), "200ms (timeouts.idle)", true),
-        (json!({"timeouts": {"total": "200ms"}}), "200ms (timeouts.total)", true),
-        (route(json!({"request": "200ms"})), "200ms (the route's timeouts.request)", true),
-        (route(json!({"backendRequest": "200ms"})), "200ms (the route's timeouts.backendRequest)", false),
+    for (fields, expected) in [
+        (json!({"timeouts": {"firstByte": "50ms", "idle": "200ms"}}), "200ms (timeouts.idle)"),
+        (json!({"timeouts": {"total": "200ms"}}), "200ms (timeouts.total)"),
+        (route(json!({"request": "200ms"})), "200ms (the route's timeouts.request)"),
+        (route(json!({"backendRequest": "200ms"})), "200ms (the route's timeouts.backendRequest)"),
     ] {
-        for sends_head in [false, ends_after_head] {
+        for sends_head in [false, true] {
             let backend = H2Backend::start(move |mut request| async move {
                 let mut head = grpc::response();
                 head.headers_mut().insert("content-length", 100.into());

@@ -41,6 +41,8 @@ mod proxies;
 mod retries;
 mod retry_policy;
 mod revocation;
+mod route_filters;
+mod route_sessions;
 mod routes;
 mod sidekick;
 mod signatures;

@@ -15,7 +15,12 @@ use crate::support::{
 const BACKEND_REFS: &str = "backendRefs";
 
 /// Starts a listener with `routes` over the sites `one` and `two`.
-async fn start_with_routes(one: TestSite, two: TestSite, routes: Value, extra_config: Value) -> TestSidecar {
+pub(crate) async fn start_with_routes(
+    one: TestSite,
+    two: TestSite,
+    routes: Value,
+    extra_config: Value,
+) -> TestSidecar {
     let sites = json!([{"name": "one", "backends": []}, {"name": "two", "backends": []}]);
     let mut config = json!({"sites": sites, "routes": routes, "accessLog": {}});
     config.as_object_mut().unwrap().extend(extra_config.as_object().unwrap().clone());
@@ -24,7 +29,7 @@ async fn start_with_routes(one: TestSite, two: TestSite, routes: Value, extra_co
     sidecar
 }
 
-async fn start_with_two_sites(routes: Value) -> (TestSidecar, [MockBackend; 2]) {
+pub(crate) async fn start_with_two_sites(routes: Value) -> (TestSidecar, [MockBackend; 2]) {
     let backends = [MockBackend::named("one").await, MockBackend::named("two").await];
     let [one, two] = backends.each_ref().map(|backend| [backend.address]);
     let sidecar =
@@ -318,6 +323,46 @@ async fn route_timeout_overrides_listener() {
     for _ in 0..4 {
         assert_eq!(sidecar.get("/retried").await.text(), "good");
     }
+}
+
+#[tokio::test]
+async fn backend_request_timeout_covers_body() {
+    let stalling = MockBackend::start(|mut connection| async move {
+        if connection.read_request().await.is_some() {
+            connection.send("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf").await;
+            std::future::pending::<()>().await;
+        }
+    })
+    .await;
+    let routes = json!([{"name": "all", "timeouts": {"backendRequest": "2s"}}]);
+    let one = TestSite::new("one", &[stalling.address]);
+    let sidecar = start_with_routes(one, TestSite::new("two", &[]), routes, json!({})).await;
+    let mut client = sidecar.client().await;
+    client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let head = client.receive_head().await;
+    assert_eq!(head.status(), 200);
+    assert!(client.receive_body(head).await.is_err());
+}
+
+#[tokio::test]
+async fn latency_is_labeled_by_route_and_site() {
+    let (sidecar, _backends) = start_with_two_sites(json!([
+        {"name": "next", "matches": [{"path": {"value": "/v2"}}], BACKEND_REFS: [{"name": "two"}]},
+        {"name": "main"},
+    ]))
+    .await;
+    for path in ["/v2", "/v2", "/"] {
+        sidecar.get(path).await;
+    }
+    let count = |route: &str, site: &str| {
+        sidecar.metric(&format!(
+            "sidecar_http_route_request_duration_seconds_count{{listener=\"test\",route=\"{route}\",site=\"{site}\"}}"
+        ))
+    };
+    testkit::wait_until("the durations", || {
+        (count("next", "two"), count("main", "")) == (Some(2.0), Some(1.0))
+    })
+    .await;
 }
 
 #[tokio::test]

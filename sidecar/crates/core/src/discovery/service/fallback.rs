@@ -28,6 +28,14 @@ pub(in crate::discovery) struct ApiOutage {
     pub(in crate::discovery) has_fallback: bool,
 }
 
+/// The reason why a Service's endpoints cannot be read.
+#[derive(Clone, Copy)]
+pub(super) enum FallbackCause {
+    Outage,
+    /// The pod may use the Service, but is not meant to read the EndpointSlices of its namespace.
+    NotGranted,
+}
+
 /// Sends a Service port's traffic to its cluster IP or DNS name while its endpoints cannot be read from the
 /// API.
 pub(in crate::discovery) struct ServiceFallback<'a> {
@@ -58,19 +66,31 @@ impl<'a> ServiceFallback<'a> {
         }
     }
 
-    /// Waits for [`LIST_TIMEOUT`], then publishes the Service's cluster IP or DNS records as its backends.
-    /// Never returns, so drop the future as soon as the API lists the endpoints.
-    pub(super) async fn run(&self) {
-        sleep(LIST_TIMEOUT).await;
+    /// Publishes the Service's cluster IP or DNS records as its backends. In an outage, it first waits for
+    /// [`LIST_TIMEOUT`]. Never returns, so drop the future as soon as the API lists the endpoints.
+    pub(super) async fn run(&self, cause: FallbackCause) {
+        if matches!(cause, FallbackCause::Outage) {
+            sleep(LIST_TIMEOUT).await;
+        }
         let service = self.service;
+        let report = |target: String| match cause {
+            FallbackCause::Outage => self.report_outage(Some(target)),
+            FallbackCause::NotGranted => {
+                self.outage.send_replace(None);
+                tracing::info!(
+                    service = display_name(service),
+                    "using {target}, because a ReferenceGrant covers only this Service"
+                );
+            }
+        };
         match (service.cluster_address, &service.headless_dns) {
             (Some(address), _) => {
-                self.report_outage(Some(format!("its cluster IP {address}")));
+                report(format!("its cluster IP {address}"));
                 let endpoint = Endpoint { is_cluster_ip: true, ..Endpoint::new(address) };
                 self.publisher.publish(vec![endpoint], || unavailable_service(service, String::new()));
             }
             (None, Some(records)) => {
-                self.report_outage(Some(format!("DNS name {}", records.host)));
+                report(format!("DNS name {}", records.host));
                 dns::watch_dns_name(self.resolver, records, &self.publisher).await;
             }
             (None, None) => self.report_outage(None),

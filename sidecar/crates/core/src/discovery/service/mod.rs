@@ -18,6 +18,7 @@ use k8s_openapi::api::{
 };
 use kube::{Api, runtime::watcher};
 
+use self::fallback::FallbackCause;
 pub(super) use self::fallback::{ApiOutage, ServiceFallback};
 use super::{BackendSetPublisher, Locality};
 use crate::{
@@ -90,7 +91,7 @@ async fn watch_slices(
             }
             () = fallback.wait_until_no_reachable_endpoint(), if is_stale && running_fallback.is_none() => {
                 events.relist();
-                running_fallback = Some(Box::pin(fallback.run()));
+                running_fallback = Some(Box::pin(fallback.run(FallbackCause::Outage)));
                 continue;
             }
             Some(()) = OptionFuture::from(running_fallback.as_mut()) => continue,
@@ -101,6 +102,11 @@ async fn watch_slices(
                 running_fallback = None;
                 fallback.record_recovery();
                 publish_merged(service, parts.values(), publisher);
+            }
+            WatchUpdate::WatchError(error)
+                if service.endpoints_optional && error.kind == WatchErrorKind::Forbidden =>
+            {
+                running_fallback = Some(Box::pin(fallback.run(FallbackCause::NotGranted)));
             }
             WatchUpdate::WatchError(error) => {
                 fallback.record_error(&error.message);

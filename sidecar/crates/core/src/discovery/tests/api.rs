@@ -215,6 +215,21 @@ async fn falls_back_when_stale_endpoints_fail() {
 }
 
 #[tokio::test]
+async fn optional_endpoints_fall_back_without_problem() {
+    let (fake, cluster) = FakeApi::start((0..100).map(|_| ScriptedReply::Status(403))).await;
+    let mut discovery = service_discovery(cluster, StateDir::default());
+    let mut source = WeightedSource::from(minio_source());
+    let service = source.service_mut().unwrap();
+    service.cluster_address = "10.96.0.9:80".parse().ok();
+    service.endpoints_optional = true;
+    let mut backends = discovery.subscribe(&[source]);
+    wait_for_set(&mut backends, "the fallback", |set| addresses(set) == ["10.96.0.9:80"]).await;
+    assert_eq!(discovery.problems(), [""; 0]);
+    fake.replace_script([ScriptedReply::List(vec![endpoint_slice("a", 1, &["10.0.0.1"])])]);
+    wait_for_set(&mut backends, "the endpoints", |set| addresses(set) == ["10.0.0.1:9000"]).await;
+}
+
+#[tokio::test]
 async fn reports_outage_without_fallback() {
     let (_fake, cluster) = FakeApi::start([]).await;
     let mut discovery = service_discovery(cluster, StateDir::default());

@@ -1,0 +1,167 @@
+//! Session persistence, which keeps a client on one backend. Performs no I/O.
+//!
+//! The client stores the session as a token: hashes of the site's name and the backend's address, and the time
+//! at which the session began. Sidecars store nothing, so each of them can continue any session.
+
+use std::{fmt, time::Duration};
+
+use crds::config::{
+    CookieLifetimeType, HttpRoute, PathMatchType, RouteMatch, SessionPersistence, SessionPersistenceType,
+};
+use sidecar_core::balance::{Backend, BackendPicker, PickHint, SiteId, stable_hash};
+
+use super::view::RequestView;
+use crate::metrics::BackendCounters;
+
+const MAX_COOKIES_TRIED: usize = 8;
+
+/// The compiled session persistence of a route.
+#[derive(Debug)]
+pub(super) struct SessionPolicy {
+    name: String,
+    /// The attributes of the cookie, or `None` if a header carries the token.
+    cookie_attributes: Option<String>,
+    max_age: Option<Duration>,
+}
+
+/// A session that the request continues.
+pub(super) struct Session {
+    /// Index of the session's site within the route, or `None` if the route uses the failover order.
+    pub(super) site_index: Option<usize>,
+    pub(super) backend_id: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct SessionToken {
+    site: u64,
+    address: u64,
+    /// Unix time in seconds.
+    started_at: u64,
+}
+
+impl SessionPolicy {
+    pub(super) fn new(route: &HttpRoute, config: &SessionPersistence) -> Self {
+        let default_name = || format!("sidecar-session-{:08x}", stable_hash(route.name.as_bytes()) as u32);
+        let max_age = config.max_age();
+        let lifetime = max_age
+            .filter(|_| config.cookie_config.lifetime_type == CookieLifetimeType::Permanent)
+            .map(|age| format!("; Max-Age={}", age.as_secs().max(1)))
+            .unwrap_or_default();
+        let attributes = format!("; Path={}{lifetime}; HttpOnly; SameSite=Lax", cookie_path(&route.matches));
+        Self {
+            name: config.session_name.clone().unwrap_or_else(default_name),
+            cookie_attributes: (config.kind == SessionPersistenceType::Cookie).then_some(attributes),
+            max_age,
+        }
+    }
+
+    /// Returns the request's session, unless it has expired or its backend cannot serve the route. `sites`
+    /// holds the route's sites, and `now` is the time since the Unix epoch.
+    pub(super) fn find(
+        &self,
+        request: &RequestView<'_>,
+        sites: &[SiteId],
+        picker: &BackendPicker<BackendCounters>,
+        now: Duration,
+    ) -> Option<Session> {
+        let continue_session = |text: &[u8]| {
+            let token = SessionToken::parse(text).filter(|token| !self.has_expired(token, now))?;
+            let site_index = match sites {
+                [] => None,
+                _ => Some(sites.iter().position(|site| site.as_u64() == token.site)?),
+            };
+            let backend = picker.backends.iter().find(|backend| token.names(backend))?;
+            let hint = PickHint { hash: None, site: site_index.map(|index| sites[index]) };
+            let is_available = backend.health().is_usable()
+                && !backend.is_ejected()
+                && picker.has_untried_backend(&hint, |other| other.id != backend.id);
+            is_available.then_some(Session { site_index, backend_id: backend.id })
+        };
+        match self.cookie_attributes {
+            // A browser sends one cookie for each matching path, and their number is up to the client.
+            Some(_) => request.cookies(&self.name).take(MAX_COOKIES_TRIED).find_map(continue_session),
+            None => request.head.fields.get(&self.name).and_then(continue_session),
+        }
+    }
+
+    fn has_expired(&self, token: &SessionToken, now: Duration) -> bool {
+        self.max_age
+            .is_some_and(|max_age| now.saturating_sub(Duration::from_secs(token.started_at)) > max_age)
+    }
+
+    /// Returns the response header line that starts a session on `backend`.
+    pub(super) fn start(&self, backend: &Backend<BackendCounters>, is_tls: bool, now: Duration) -> String {
+        let token = SessionToken {
+            site: SiteId::from_name(&backend.site).as_u64(),
+            address: stable_hash(backend.address_label.as_bytes()),
+            // Round up, so that the session does not expire early.
+            started_at: now.as_secs() + 1,
+        };
+        let name = &self.name;
+        let secure = if is_tls { "; Secure" } else { "" };
+        match &self.cookie_attributes {
+            Some(attributes) => format!("Set-Cookie: {name}={token}{attributes}{secure}\r\n"),
+            None => format!("{name}: {token}\r\n"),
+        }
+    }
+}
+
+impl SessionToken {
+    fn parse(text: &[u8]) -> Option<Self> {
+        let mut parts = str::from_utf8(text).ok()?.split('.').map(|part| u64::from_str_radix(part, 16).ok());
+        Some(Self { site: parts.next()??, address: parts.next()??, started_at: parts.next()?? })
+    }
+
+    fn names(&self, backend: &Backend<BackendCounters>) -> bool {
+        stable_hash(backend.address_label.as_bytes()) == self.address
+            && SiteId::from_name(&backend.site).as_u64() == self.site
+    }
+}
+
+impl fmt::Display for SessionToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}.{:x}.{:x}", self.site, self.address, self.started_at)
+    }
+}
+
+/// Returns the path that all matches share, or `/`. Routes for different paths then keep separate sessions,
+/// even if their cookies have the same name.
+fn cookie_path(matches: &[RouteMatch]) -> &str {
+    let Some(first) = matches.first().map(|first| &first.path) else { return "/" };
+    let path = first.value.trim_end_matches('/');
+    let is_usable = first.kind != PathMatchType::RegularExpression
+        && matches.iter().all(|other| other.path == *first)
+        && path.starts_with('/')
+        && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b';');
+    if is_usable { path } else { "/" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cookie_path_covers_all_matches() {
+        for (matches, expected) in [
+            ("[]", "/"),
+            ("[{path: {value: /cart/}}, {path: {value: /cart/}, method: GET}]", "/cart"),
+            ("[{path: {value: /cart}}, {path: {value: /shop}}]", "/"),
+            ("[{path: {type: RegularExpression, value: /c.*}}]", "/"),
+            ("[{path: {value: '/a;Domain=b'}}]", "/"),
+        ] {
+            let matches: Vec<RouteMatch> = serde_yaml::from_str(matches).unwrap();
+            assert_eq!(cookie_path(&matches), expected, "{matches:?}");
+        }
+    }
+
+    #[test]
+    fn session_expires_after_absolute_timeout() {
+        let token = SessionToken::parse(b"1.2.64").unwrap();
+        for (settings, seconds, expected) in
+            [("{absoluteTimeout: 1m}", 160, false), ("{absoluteTimeout: 1m}", 161, true), ("{}", 9999, false)]
+        {
+            let policy = SessionPolicy::new(&HttpRoute::default(), &serde_yaml::from_str(settings).unwrap());
+            assert_eq!(policy.has_expired(&token, Duration::from_secs(seconds)), expected, "{settings}");
+        }
+    }
+}
