@@ -20,6 +20,7 @@ mod kv;
 mod server_check;
 mod tls;
 mod trace;
+mod version5;
 mod versions;
 
 pub use acme::{Acme, AcmeChallenge, ExternalAccount, MAX_ACME_HOSTS};

@@ -5,6 +5,7 @@ use super::{
     HttpRoute, NEWEST_CONFIG_VERSION, PathMatch, PathMatchType, RateLimitScope, SidecarConfig, Site,
     TcpListener, UnresolvedBackend, WeightedSource,
     identity::{http_needs_identity, tcp_needs_identity},
+    version5,
 };
 
 /// The first configuration version that supports workload identities.
@@ -52,6 +53,7 @@ pub(super) fn required_version(config: &SidecarConfig) -> u32 {
     let features =
         captured.into_iter().chain(composite).chain(grpc).chain(aws_credentials).chain(split).chain(retry);
     let re2 = config.http.iter().any(needs_full_re2).then_some(FULL_RE2_MIN_CONFIG_VERSION);
+    let features = features.chain(version5::is_required(config).then_some(version5::VERSION));
     http.chain(tcp).chain(features).chain(re2).max().unwrap_or(BASE_CONFIG_VERSION)
 }
 
@@ -61,6 +63,9 @@ pub(super) fn downgrade(original: &SidecarConfig, version: u32) -> SidecarConfig
         true => original.filter_listeners(|listener| !listener.is_captured),
         false => original.clone(),
     };
+    if version < version5::VERSION {
+        version5::downgrade(&mut config);
+    }
     if version < IDENTITY_MIN_CONFIG_VERSION {
         config.http.retain(|listener| !http_needs_identity(listener));
         config.tcp.retain(|listener| !tcp_needs_identity(listener));
@@ -102,6 +107,7 @@ pub(super) fn downgrade(original: &SidecarConfig, version: u32) -> SidecarConfig
             service.session_affinity_timeout = None;
             service.cluster_address = None;
             service.headless_dns = None;
+            service.endpoints_optional = false;
         }
     }
     for listener in config.http.iter_mut().filter(|listener| required_version_for_http(listener) > version) {
@@ -171,7 +177,8 @@ fn required_version_for_tcp(listener: &TcpListener) -> u32 {
         matches!(&backend.source, BackendSource::Service(service)
             if service.session_affinity_timeout.is_some()
                 || service.cluster_address.is_some()
-                || service.headless_dns.is_some())
+                || service.headless_dns.is_some()
+                || service.endpoints_optional)
     };
     if listener.routes.iter().flat_map(|route| &route.backends).any(has_new_fields) {
         return TCP_ROUTE_FALLBACK_MIN_CONFIG_VERSION;
