@@ -39,7 +39,8 @@ pub use files::{
     ReloadRequest,
 };
 pub use form::{
-    BackendReference, HttpListenerSpec, PolicyTypes, SiteSpec, TcpListenerSpec, TcpRouteSpec, UdpListenerSpec,
+    BackendReference, HttpListenerSpec, L4SiteSpec, PolicyTypes, SiteSpec, TcpListenerSpec, TcpRouteSpec,
+    UdpListenerSpec,
 };
 pub use injection::{
     DriftAction, ImagePullPolicy, ImagePullSecret, Injection, InjectionMode, LogLevel, ProbeTimings,
@@ -171,9 +172,9 @@ const DEFAULT_SITE_NAME: &str = "main";
     "message": "injection.resources.limits.memory must be at least 32Mi more than kv.maxSize: raise the limit, or lower maxSize",
     "refusedIf": "`injection.resources.limits.memory` is not at least 32Mi more than `kv.maxSize`",
 }), json!({
-    "rule": "!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key))))",
+    "rule": "!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key) && !has(v.prefix))))",
     "message": "a file sourced from a key requires the key-value store: kv must be set",
-    "refusedIf": "a file has a `key` and `kv` is missing",
+    "refusedIf": "a file has a `key` or `prefix` and `kv` is missing",
 }), json!({
     "rule": "!has(self.mesh) || !has(self.http) || self.http.all(l, !has(l.port) || !(l.port in [15472, 15473]))",
     "message": "a listener must not use port 15472 or 15473, which the mesh needs: change the listener's port",
@@ -312,10 +313,10 @@ impl SidecarPolicySpec {
             let backends = http.names.default_backends(http.port.unwrap_or_default());
             http.sites = vec![SiteSpec::new(DEFAULT_SITE_NAME, backends)];
         }
-        for tcp in spec.tcp.iter_mut().filter(|tcp| tcp.backends.is_empty()) {
+        for tcp in spec.tcp.iter_mut().filter(|tcp| !tcp.has_default_backends()) {
             tcp.backends = tcp.names.default_backends(tcp.port.unwrap_or_default());
         }
-        for udp in spec.udp.iter_mut().filter(|udp| udp.backends.is_empty()) {
+        for udp in spec.udp.iter_mut().filter(|udp| udp.backends.is_empty() && udp.sites.is_empty()) {
             udp.backends = udp.names.default_backends(udp.port);
         }
         Cow::Owned(spec)

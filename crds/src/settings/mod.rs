@@ -18,14 +18,17 @@ mod http;
 mod http2;
 mod jwt;
 mod kv;
+mod l4_site;
 mod limits;
 mod mesh;
 mod oidc;
 mod patterns;
 mod retries;
 mod route;
+mod route_cors;
 mod route_filter;
 mod route_match;
+mod route_session;
 mod route_validation;
 mod schedule;
 mod server_check;
@@ -77,6 +80,7 @@ pub use kv::{
     DEFAULT_KV_PORT, KvSettings, KvSnapshotSettings, MAX_KV_SIZE, MIN_KV_SIZE, default_kv_size,
     default_snapshot_interval,
 };
+pub use l4_site::L4Site;
 pub use limits::{MAX_RATE_LIMIT_PERIOD, MAX_RATE_LIMITS, RateLimit, RateLimitScope};
 pub use mesh::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess, MeshAllowRule, MeshMode, MeshOpenRule};
 pub use oidc::{MAX_REDIRECT_HOSTS, MAX_SCOPES, MAX_SESSION_DURATION, MIN_SESSION_DURATION, OidcSettings};
@@ -87,6 +91,7 @@ pub use retries::{
 pub use route::{
     BackendRef, HttpRoute, MAX_BACKEND_REF_WEIGHT, MAX_MATCHES_PER_ROUTE, OnSiteDown, RouteTimeouts, SplitBy,
 };
+pub use route_cors::{CORS_ORIGIN_PATTERN, Cors, CorsOrigin};
 pub use route_filter::{
     Fraction, HeaderModifier, HeaderValue, MAX_MODIFIED_HEADERS, MirrorRef, PathModifier, PathModifierType,
     ROUTE_PATH_PATTERN, RedirectScheme, RequestMirror, RequestRedirect, RouteFilter, RouteFilterType,
@@ -95,6 +100,7 @@ pub use route_filter::{
 pub use route_match::{
     FieldMatch, FieldMatchType, HttpMethod, MAX_HEADER_OR_QUERY_MATCHES, PathMatch, PathMatchType, RouteMatch,
 };
+pub use route_session::{CookieLifetimeType, SessionCookie, SessionPersistence, SessionPersistenceType};
 pub use route_validation::ShadowedMatchDetector;
 pub use schedule::CheckSchedule;
 pub use server_check::*;

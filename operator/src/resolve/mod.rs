@@ -11,7 +11,7 @@ pub(crate) mod routes;
 pub(crate) mod service;
 pub(crate) mod validate;
 
-use std::{collections::BTreeSet, iter};
+use std::collections::BTreeSet;
 
 use crds::{
     config::{
@@ -221,6 +221,9 @@ impl<'a> PolicyResolver<'a> {
         for (route, spec) in listener.routes.iter_mut().zip(&spec.routes) {
             route.backends = self.resolve_backends(&spec.backends, &listener_view);
         }
+        for (site, spec) in listener.sites.iter_mut().zip(&spec.sites) {
+            site.backends = self.resolve_backends(&spec.backends, &listener_view);
+        }
         listener.backends = self.resolve_backends(&spec.backends, &listener_view);
         self.apply_service_settings_to_tcp(spec, &mut listener);
         Some(listener)
@@ -236,6 +239,9 @@ impl<'a> PolicyResolver<'a> {
             (listener.names, listener.port) =
                 self.resolve_captured_endpoint(&spec.name, &spec.names, spec.port, Transport::Udp)?;
             RouteResolver::new(self, routes).reject_non_http_routes(&spec.names);
+        }
+        for (site, site_spec) in listener.sites.iter_mut().zip(&spec.sites) {
+            site.backends = self.resolve_backends(&site_spec.backends, &spec.view(0));
         }
         listener.backends = self.resolve_backends(&spec.backends, &spec.view(0));
         self.apply_service_settings_to_udp(spec, &mut listener);
@@ -438,16 +444,20 @@ impl<'a> PolicyResolver<'a> {
         transport: Transport,
     ) -> Result<BackendSource, ResolveError> {
         self.check_exported(key)?;
+        // RBAC cannot limit access to the EndpointSlices of one Service. If a ReferenceGrant covers only this
+        // Service, the pods therefore get no Role in its namespace.
+        let readable_namespace =
+            is_exported_to(self.index, &key.namespace, self.namespace).then(|| key.namespace.clone());
         let Some(service) = self.index.services.get(key) else {
             // Grant EndpointSlice access even though the Service is missing, because it may be in the middle
             // of being recreated. Access depends only on the namespace's export annotation.
-            self.endpoint_slice_namespaces.insert(key.namespace.clone());
+            self.endpoint_slice_namespaces.extend(readable_namespace);
             return Err(service_not_found(key));
         };
         if let Some(host) = &service.external_name {
             return resolve_external_name(key, host, &service, &reference.port, transport);
         }
-        self.endpoint_slice_namespaces.insert(key.namespace.clone());
+        self.endpoint_slice_namespaces.extend(readable_namespace);
         let port = find_service_port(key, &service, &reference.port, transport)?;
         Ok(BackendSource::Service(self.service_backend(key, &service, port)))
     }
@@ -468,15 +478,16 @@ impl<'a> PolicyResolver<'a> {
             session_affinity_timeout: None,
             cluster_address: service.cluster_ips.first().map(|ip| (*ip, port.number).into()),
             headless_dns: self.headless_service_dns_backend(key, service, port),
+            endpoints_optional: !is_exported_to(self.index, &key.namespace, self.namespace),
         }
     }
 
-    /// Checks that the Service's namespace exports its Services to the policy's namespace. The error does not
+    /// Checks that the Service's namespace lets the policy's namespace use it. The error does not
     /// reveal whether the Service exists.
     fn check_exported(&self, key: &ObjectKey) -> Result<(), ResolveError> {
         let owner = &key.namespace;
         let consumer = self.namespace;
-        if is_exported_to(self.index, owner, consumer) {
+        if self.index.allows_access_to(key, consumer) {
             return Ok(());
         }
         match self.index.namespaces.get(&ObjectKey::new("", owner)) {
@@ -577,8 +588,7 @@ impl<'a> PolicyResolver<'a> {
                 // Assume that an HTTP check on a separate port also tests for a database role. For example,
                 // Patroni's status endpoint distinguishes the primary from replicas.
                 || health.http.is_some() && health.schedule.port.is_some());
-        let routed = listener.routes.iter_mut().map(|route| &mut route.backends);
-        for backends in iter::once(&mut listener.backends).chain(routed) {
+        for backends in listener.backend_sets_mut() {
             self.apply_service_settings(&spec.name, &spec.names, sets_balance, backends);
             if checks_role {
                 // The health check tests for a database role, so do not fall back to the cluster IP. Through
@@ -591,7 +601,9 @@ impl<'a> PolicyResolver<'a> {
 
     fn apply_service_settings_to_udp(&mut self, spec: &UdpListenerSpec, listener: &mut UdpListener) {
         let sets_balance = overrides_session_affinity(listener.settings.balance);
-        self.apply_service_settings(&spec.name, &spec.names, sets_balance, &mut listener.backends);
+        for backends in listener.backend_sets_mut() {
+            self.apply_service_settings(&spec.name, &spec.names, sets_balance, backends);
+        }
     }
 
     /// Applies the backend Services' session affinity and traffic policy, so that a Service routed through

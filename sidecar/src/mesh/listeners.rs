@@ -278,12 +278,7 @@ fn outbound_tcp(
     let parts = l4::TcpListenerParts {
         tls: None,
         access_log: None,
-        default_backends: SiteInput {
-            name: DEFAULT_ROUTE_NAME.to_owned(),
-            backends,
-            tls: None,
-            protocol: None,
-        },
+        sites: vec![SiteInput { name: DEFAULT_ROUTE_NAME.to_owned(), backends, tls: None, protocol: None }],
         route_backends: Vec::new(),
         health_check_tls: None,
         health_checks: HealthChecks::default(),

@@ -231,12 +231,8 @@ async fn oracle_detects_unsound_caching() {
         // A single run may never exercise the injected fault.
         let mut detected = false;
         for run in 0..MAX_RUNS {
-            detected = detected
-                || Scenario::new(seed.wrapping_add(run), Some(fault), SHORT_STORE_TIMEOUT)
-                    .await
-                    .run()
-                    .await
-                    .is_err();
+            detected =
+                detected || Scenario::new(seed.wrapping_add(run), Some(fault)).await.run().await.is_err();
         }
         assert!(detected, "{fault:?} was not detected");
     }
