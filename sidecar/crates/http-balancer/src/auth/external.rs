@@ -15,7 +15,7 @@ use crds::config::ExternalAuth;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use sidecar_net::{
     problem::{Problem, REPORT_BUG_REMEDY},
-    remote::{RemoteEndpoint, RequestSpec},
+    remote::{PooledEndpoint, RequestSpec},
 };
 use tokio::runtime::Handle;
 
@@ -67,7 +67,7 @@ const UNAVAILABLE_MESSAGE: &str =
 #[derive(Debug)]
 pub(super) struct ExtAuthzClient {
     pub(super) settings: Arc<ExternalAuth>,
-    remote: Arc<RemoteEndpoint>,
+    remote: Arc<PooledEndpoint>,
     /// Headers to copy from the service's response to the upstream request.
     pub(super) forwarded_headers: Vec<String>,
     control_runtime: Handle,
@@ -79,9 +79,10 @@ impl ExtAuthzClient {
     pub(super) fn new(settings: &ExternalAuth, key_sets: &JwksRegistry) -> Result<Self, Problem> {
         let control_runtime = Handle::try_current()
             .map_err(|_| Problem::new("no async runtime is available", REPORT_BUG_REMEDY))?;
+        let remote = key_sets.http_client(settings.url.clone(), settings.tls.as_ref())?;
         Ok(Self {
             settings: Arc::new(settings.clone()),
-            remote: Arc::new(key_sets.http_client(settings.url.clone(), settings.tls.as_ref())?),
+            remote: Arc::new(PooledEndpoint::new(remote)),
             forwarded_headers: settings.response_headers.clone(),
             control_runtime,
             failing: AtomicBool::new(false),
@@ -138,7 +139,13 @@ impl ExtAuthzClient {
             }
         }
         let client = AuthorizedClient::new(name.as_deref(), AuthMethod::External(Arc::clone(&self.settings)));
-        AuthDecision::Allow(AuthorizedClient { request_headers: Some(Rc::from(lines)), ..client })
+        // Services renew their session cookie in a response that allows the request.
+        let cookies = header_lines(response, &[header::SET_COOKIE]);
+        AuthDecision::Allow(AuthorizedClient {
+            request_headers: Some(Rc::from(lines)),
+            response_headers: Some(Rc::from(cookies)),
+            ..client
+        })
     }
 }
 
@@ -174,16 +181,22 @@ fn authz_request_headers(context: &AuthContext<'_>) -> HeaderMap {
     headers
 }
 
-/// Converts the service's denial into a response for the client.
-fn denial_response(response: &Response<Bytes>) -> LocalReply {
+/// Serializes the response's headers that have one of these names.
+fn header_lines(response: &Response<Bytes>, names: &[HeaderName]) -> String {
     let mut fields = String::new();
-    for name in &DENIAL_HEADERS {
+    for name in names {
         for value in response.headers().get_all(name) {
             let value = String::from_utf8_lossy(value.as_bytes());
             // Writing to a String cannot fail.
             let _ = write!(fields, "{name}: {value}\r\n");
         }
     }
+    fields
+}
+
+/// Converts the service's denial into a response for the client.
+fn denial_response(response: &Response<Bytes>) -> LocalReply {
+    let fields = header_lines(response, &DENIAL_HEADERS);
     let mime_type =
         response.headers().get(header::CONTENT_TYPE).and_then(|mime_type| mime_type.to_str().ok());
     let content_type = match mime_type.and_then(|mime_type| mime_type.split(';').next()) {

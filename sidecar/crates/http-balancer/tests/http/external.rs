@@ -105,3 +105,26 @@ async fn forwards_non_ascii_denial_headers() {
             .await;
     assert_eq!(sidecar.get("/").await.header("location"), Some("/büro"));
 }
+
+#[tokio::test]
+async fn renewed_cookies_reach_client_over_reused_connection() {
+    // The service counts the requests of each connection, and closes it instead of answering the third.
+    let service = MockBackend::start(|mut conn| async move {
+        for number in 1..=2 {
+            conn.read_request().await;
+            let cookies = format!("Set-Cookie: n={number}\r\nSet-Cookie: b=c\r\n");
+            conn.send(format!("HTTP/1.1 200 OK\r\n{cookies}Content-Length: 0\r\n\r\n")).await;
+        }
+        conn.read_request().await;
+    })
+    .await;
+    let backend = MockBackend::named("a").await;
+    let sidecar = start_with_external_auth(format!("http://{}/check", service.address), &backend).await;
+    let mut client = sidecar.client().await;
+    for expected in ["n=1", "n=2", "n=1"] {
+        let response = post_as(&mut client, "ada").await;
+        let cookies: Vec<_> =
+            response.headers.iter().filter_map(|line| line.strip_prefix("set-cookie: ")).collect();
+        assert_eq!(cookies, [expected, "b=c"]);
+    }
+}

@@ -3,6 +3,7 @@
 //! blocks a client request.
 
 mod bypass;
+mod pool;
 mod proxy;
 mod proxy_env;
 
@@ -15,6 +16,7 @@ use http_body_util::{Full, LengthLimitError};
 use tokio::time::{Instant, timeout};
 
 pub use self::{
+    pool::PooledEndpoint,
     proxy::Proxy,
     proxy_env::{configured_proxy, select_proxy},
 };
@@ -136,6 +138,28 @@ impl RemoteEndpoint {
         spec: RequestSpec,
         accept_status: fn(StatusCode) -> bool,
     ) -> Result<Response<Bytes>, RemoteError> {
+        let max_response_bytes = spec.max_response_bytes;
+        let mut request = self.build_request(forward_proxy, spec)?;
+        request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        let response =
+            http_client::send(stream, request, max_response_bytes).await.map_err(RemoteError::Http)?;
+        if let Some(proxy) = forward_proxy {
+            proxy.check_authorized(response.status()).map_err(RemoteError::Connect)?;
+        }
+        if !accept_status(response.status()) {
+            let retry_after = response.headers().get(header::RETRY_AFTER).and_then(parse_retry_after);
+            return Err(RemoteError::Status { status: response.status(), retry_after });
+        }
+        let (head, body) = response.into_parts();
+        let body = body.read().await.map_err(|error| to_body_error(error, max_response_bytes))?;
+        Ok(Response::from_parts(head, body))
+    }
+
+    fn build_request(
+        &self,
+        forward_proxy: Option<&Proxy>,
+        spec: RequestSpec,
+    ) -> Result<Request<Full<Bytes>>, RemoteError> {
         let target = if forward_proxy.is_some() { self.url.as_str() } else { self.url.path() };
         let mut request = Request::builder().method(&spec.method).uri(target);
         if let Some(headers) = request.headers_mut() {
@@ -149,31 +173,12 @@ impl RemoteEndpoint {
             );
             let agent = HeaderValue::from_static(concat!("sidecar/", env!("CARGO_PKG_VERSION")));
             headers.entry(header::USER_AGENT).or_insert(agent);
-            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
             // hyper omits `Content-Length` for an empty body, but some servers reject a POST without it.
             if !matches!(spec.method, Method::GET | Method::HEAD) {
                 headers.insert(header::CONTENT_LENGTH, spec.body.len().into());
             }
         }
-        let request = request.body(Full::new(spec.body))?;
-        let response =
-            http_client::send(stream, request, spec.max_response_bytes).await.map_err(RemoteError::Http)?;
-        if let Some(proxy) = forward_proxy {
-            proxy.check_authorized(response.status()).map_err(RemoteError::Connect)?;
-        }
-        if !accept_status(response.status()) {
-            let retry_after = response.headers().get(header::RETRY_AFTER).and_then(parse_retry_after);
-            return Err(RemoteError::Status { status: response.status(), retry_after });
-        }
-        let (head, body) = response.into_parts();
-        let body = body.read().await.map_err(|error| {
-            if error.is::<LengthLimitError>() {
-                RemoteError::TooLong(spec.max_response_bytes)
-            } else {
-                RemoteError::Body(error)
-            }
-        })?;
-        Ok(Response::from_parts(head, body))
+        Ok(request.body(Full::new(spec.body))?)
     }
 
     /// Connects to the server, directly or through a proxy. Also returns the proxy if requests must be
@@ -224,6 +229,10 @@ impl RemoteEndpoint {
         }
         Err(RemoteError::Connect(last_error))
     }
+}
+
+fn to_body_error(error: Box<dyn std::error::Error + Send + Sync>, max_bytes: usize) -> RemoteError {
+    if error.is::<LengthLimitError>() { RemoteError::TooLong(max_bytes) } else { RemoteError::Body(error) }
 }
 
 /// Parses a `Retry-After` value, which is a number of seconds or a date (RFC 9110, section 10.2.3).
