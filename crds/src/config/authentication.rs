@@ -1,11 +1,13 @@
 //! Client authentication for a listener.
 
+use std::sync::LazyLock;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiKeysSettings, AuthenticationSettings, BackendTls, ExternalAuthSettings, HEADER_PATTERN, Jwt,
-    OidcSettings, is_default,
+    ApiKeysSettings, AuthenticationSettings, BackendTls, ExternalAuthSettings, Jwt, LoginProvider,
+    Oauth2Proxy, OidcSettings, is_default,
 };
 
 /// Client authentication settings of a listener.
@@ -45,7 +47,7 @@ pub struct OidcClientFiles {
     #[schemars(length(min = 1, max = 1024))]
     pub client_id_file: String,
 
-    /// File with the client secret.
+    /// File with the client secret, or with the private key for login.gov.
     #[schemars(length(min = 1, max = 1024))]
     pub client_secret_file: String,
 
@@ -59,27 +61,14 @@ pub struct OidcClientFiles {
     pub oauth2_proxy: Option<Oauth2Proxy>,
 }
 
-/// Enables oauth2-proxy behavior. The listener serves `/ping`, `/ready` and `/robots.txt`. It reads the
-/// original host and path from X-Auth-Request-Redirect, or from a trusted proxy's X-Forwarded-Host and
-/// X-Forwarded-Uri. A disallowed redirect target is replaced with `/`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Oauth2Proxy {
-    /// Status code returned for every allowed request, for use as a forward-auth service. If unset, requests
-    /// are proxied to the application.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 200, max = 599))]
-    pub status: Option<u16>,
+impl Oidc {
+    pub fn oauth2_proxy(&self) -> Option<&Oauth2Proxy> {
+        self.client.oauth2_proxy.as_ref()
+    }
 
-    /// Assumes that browsers use HTTPS, even if the proxy in front of this listener does not report it. Does
-    /// not apply to browsers on localhost.
-    pub secure: bool,
-
-    /// Adds X-Auth-Request-User and related headers to the application's responses.
-    pub response_headers: bool,
-
-    /// Name of the session cookie, to separate multiple logins on one host. Defaults to `_oauth2_proxy`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
-    pub cookie_name: Option<String>,
+    /// Returns the provider's behavior, which is standard OpenID Connect unless `oauth2Proxy` changes it.
+    pub fn provider(&self) -> &LoginProvider {
+        static STANDARD: LazyLock<LoginProvider> = LazyLock::new(LoginProvider::default);
+        self.oauth2_proxy().map_or_else(|| &*STANDARD, |settings| &settings.provider)
+    }
 }

@@ -17,6 +17,7 @@ mod form;
 mod identity;
 mod jwt;
 mod kv;
+mod oauth2_proxy;
 mod server_check;
 mod tls;
 mod trace;
@@ -24,7 +25,7 @@ mod versions;
 
 pub use acme::{Acme, AcmeChallenge, ExternalAccount, MAX_ACME_HOSTS};
 pub use authentication::{
-    ApiKeys, ApiKeysFile, Authentication, ExternalAuth, Oauth2Proxy, Oidc, OidcClientFiles, PasswordsFile,
+    ApiKeys, ApiKeysFile, Authentication, ExternalAuth, Oidc, OidcClientFiles, PasswordsFile,
 };
 pub use aws::{AwsCredentials, AwsKeyFiles, AwsSigv4};
 pub use backend::{
@@ -40,6 +41,10 @@ pub use form::{HttpListener, ResolvedTypes, Site, TcpListener, TcpRoute, UdpList
 pub use identity::Identity;
 pub use jwt::{Jwks, JwksFile, Jwt};
 pub use kv::{KvCertificate, KvIdentity, KvPeers, KvStore, SnapshotDirectory};
+pub use oauth2_proxy::{
+    AllowedEmails, CodeChallengeMethod, GitlabProject, LoginCookies, LoginHeaders, LoginProvider,
+    Oauth2Proxy, ProviderKind, RequiredMembership, SameSite, SignInPage, SkipRoute,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use server_check::{PasswordFile, PostgresCheck, RedisCheck, ServerCheck};

@@ -33,6 +33,10 @@ const FULL_RE2_MIN_CONFIG_VERSION: u32 = 5;
 /// sidecars reject a cache without a bucket, and an unknown algorithm.
 const DISK_CACHE_MIN_CONFIG_VERSION: u32 = 5;
 
+/// The first configuration version that supports custom OIDC endpoints, parameters, claims and bearer tokens.
+/// Older sidecars would ignore them and admit different users.
+const CUSTOM_OIDC_MIN_CONFIG_VERSION: u32 = 5;
+
 /// A pattern that never matches, substituted for patterns that older sidecars cannot compile.
 const NEVER_MATCHING_PATTERN: &str = r"\b\B";
 
@@ -134,6 +138,10 @@ pub(super) fn downgrade(original: &SidecarConfig, version: u32) -> SidecarConfig
 }
 
 fn required_version_for_http(listener: &HttpListener) -> u32 {
+    let oidc = listener.authentication.as_ref().and_then(|settings| settings.oidc.as_ref());
+    if oidc.is_some_and(|oidc| oidc.uses_version_5_fields()) {
+        return CUSTOM_OIDC_MIN_CONFIG_VERSION;
+    }
     let is_behind_proxies =
         !listener.settings.trusted_proxies.is_empty() || listener.settings.proxy_protocol.accept;
     let has_routes =
@@ -431,6 +439,28 @@ mod tests {
                 "{}",
                 unresolved.message
             );
+        }
+    }
+
+    #[test]
+    fn downgrade_disables_listeners_with_custom_oidc() {
+        for (field, value) in [
+            ("endpoints", json!({"token": "http://dex/token"})),
+            ("authorizationParameters", json!([{"name": "acr_values", "value": "mfa"}])),
+            ("pathPrefix", json!("/login")),
+            ("groupsClaim", json!("roles")),
+            ("emailClaim", json!("upn")),
+            ("bearerTokens", json!({})),
+            ("apiRoutes", json!(["/api"])),
+        ] {
+            let oidc = json!({
+                "issuer": "https://a", "clientIdFile": "/a", "clientSecretFile": "/b", "cookieSecretFile": "/c", field: value,
+            });
+            let listener = json!({"name": "app", "port": 1, "sites": [], "authentication": {"oidc": oidc}});
+            let config: SidecarConfig = serde_json::from_value(json!({"http": [listener]})).unwrap();
+            assert_eq!((config.required_version(), config.for_version(5)), (5, config.clone()), "{field}");
+            let older = config.for_version(4);
+            assert_eq!((&older.http[0].authentication, &*older.http[0].sites[0].name), (&None, "too-old"));
         }
     }
 

@@ -77,7 +77,10 @@ pub use kv::{
     default_snapshot_interval,
 };
 pub use limits::{MAX_RATE_LIMIT_PERIOD, MAX_RATE_LIMITS, RateLimit, RateLimitScope};
-pub use oidc::{MAX_REDIRECT_HOSTS, MAX_SCOPES, MAX_SESSION_DURATION, MIN_SESSION_DURATION, OidcSettings};
+pub use oidc::{
+    AuthorizationParameter, BearerIssuer, BearerTokens, MAX_REDIRECT_HOSTS, MAX_SCOPES, MAX_SESSION_DURATION,
+    MIN_SESSION_DURATION, OidcEndpoints, OidcSettings, RESERVED_AUTHORIZATION_PARAMETERS,
+};
 pub use patterns::{HEADER_PATTERN, HOST_PATTERN, PRINTABLE_PATTERN};
 pub use retries::{
     GrpcCode, MAX_RETRY_ATTEMPTS, METHOD_PATTERN, OnClientClose, RETRY_CODE_RANGE, RetryPolicy, RetrySettings,

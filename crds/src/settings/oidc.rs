@@ -17,10 +17,24 @@ pub const MAX_REDIRECT_HOSTS: u32 = 64;
 pub const MIN_SESSION_DURATION: Duration = Duration::from_secs(60);
 pub const MAX_SESSION_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 
+/// The parameters of an authorization request that the sidecar sets itself.
+pub const RESERVED_AUTHORIZATION_PARAMETERS: [&str; 8] = [
+    "client_id",
+    "code_challenge",
+    "code_challenge_method",
+    "nonce",
+    "redirect_uri",
+    "response_type",
+    "scope",
+    "state",
+];
+
+const DEFAULT_PATH_PREFIX: &str = "/oauth2";
+
 const DEFAULT_SCOPES: [&str; 3] = ["openid", "email", "profile"];
 
 /// Redirects browsers without a session to the issuer (authorization code flow with PKCE). Like oauth2-proxy,
-/// the listener serves `start`, `sign_in`, `sign_out`, `callback`, `userinfo` and `auth` under `/oauth2/`.
+/// the listener serves `start`, `sign_in`, `sign_out`, `callback`, `userinfo` and `auth` under `pathPrefix`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [json!({
@@ -53,8 +67,48 @@ pub struct OidcSettings<C, T> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<T>,
 
+    /// Overrides the discovered endpoints, for an issuer that browsers and pods reach at different addresses.
+    /// Discovery is skipped if `authorization`, `token` and `jwks` are all set.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub endpoints: OidcEndpoints,
+
+    /// Additional parameters of the authorization request, such as `prompt` or `audience`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), extend("x-kubernetes-list-type" = "atomic"))]
+    pub authorization_parameters: Vec<AuthorizationParameter>,
+
+    /// Path under which the listener serves the login endpoints. Defaults to `/oauth2`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 2, max = 128), regex(pattern = r"^(/[A-Za-z0-9._~-]+)+$"))]
+    pub path_prefix: Option<String>,
+
+    /// Claim that holds the user's groups. Headers and `allow` rules see it as `groups`. `a.b` selects a
+    /// nested claim. Defaults to `groups`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    pub groups_claim: Option<String>,
+
+    /// Claim that holds the user's email address. Headers and `allow` rules see it as `email`. Only the
+    /// standard claim is checked against `email_verified`. Defaults to `email`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    pub email_claim: Option<String>,
+
+    /// Accepts a JWT in Authorization in place of a session, with the same identity headers and `allow` rules.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bearer_tokens: Option<BearerTokens>,
+
+    /// Path prefixes, such as `/api`, where even a page navigation gets 401 instead of a login.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 32),
+        inner(length(min = 1, max = 256), regex(pattern = r"^/[!-~]*$")),
+        extend("x-kubernetes-list-type" = "atomic")
+    )]
+    pub api_routes: Vec<String>,
+
     /// URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
-    /// Set it if a proxy in front rewrites the host.
+    /// Set it if a proxy in front rewrites the host or strips a path prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect_url: Option<HttpUrl>,
 
@@ -103,6 +157,69 @@ pub struct OidcSettings<C, T> {
     pub forward_id_token: bool,
 }
 
+/// URLs of an issuer's endpoints.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OidcEndpoints {
+    /// Authorization endpoint, which browsers open to log in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authorization: Option<HttpUrl>,
+
+    /// Token endpoint, which the sidecar calls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<HttpUrl>,
+
+    /// Key set for verifying tokens, which the sidecar fetches.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jwks: Option<HttpUrl>,
+
+    /// UserInfo endpoint, which the sidecar calls for claims that the ID token lacks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user_info: Option<HttpUrl>,
+
+    /// Logout endpoint, which browsers open to sign out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end_session: Option<HttpUrl>,
+}
+
+/// A query parameter of the authorization request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AuthorizationParameter {
+    /// Name of the parameter. It must not be one that the sidecar sets, such as `scope` or `state`.
+    #[schemars(length(min = 1, max = 64))]
+    pub name: String,
+
+    /// Value of the parameter, without URL encoding.
+    #[schemars(length(max = 1024))]
+    pub value: String,
+}
+
+/// The bearer tokens that a listener accepts in place of a session.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BearerTokens {
+    /// Audiences to accept in the issuer's tokens, in addition to the client ID.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(length(min = 1, max = 256)), extend("x-kubernetes-list-type" = "atomic"))]
+    pub audiences: Vec<String>,
+
+    /// Other issuers whose tokens are accepted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), extend("x-kubernetes-list-type" = "atomic"))]
+    pub extra_issuers: Vec<BearerIssuer>,
+}
+
+/// An additional issuer of bearer tokens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BearerIssuer {
+    /// Issuer URL. Its keys are located by discovery, or else at `/.well-known/jwks.json`.
+    pub issuer: HttpUrl,
+
+    /// Audience that the issuer's tokens must have.
+    #[schemars(length(min = 1, max = 256))]
+    pub audience: String,
+}
+
 impl<C, T> OidcSettings<C, T> {
     /// Creates settings with defaults for all other fields.
     pub fn new(issuer: HttpUrl, client: C) -> Self {
@@ -110,6 +227,13 @@ impl<C, T> OidcSettings<C, T> {
             issuer,
             client,
             tls: None,
+            endpoints: OidcEndpoints::default(),
+            authorization_parameters: Vec::new(),
+            path_prefix: None,
+            groups_claim: None,
+            email_claim: None,
+            bearer_tokens: None,
+            api_routes: Vec::new(),
             redirect_url: None,
             scopes: Vec::new(),
             session_lifetime: default_lifetime(),
@@ -128,6 +252,13 @@ impl<C, T> OidcSettings<C, T> {
             issuer: self.issuer.clone(),
             client,
             tls,
+            endpoints: self.endpoints.clone(),
+            authorization_parameters: self.authorization_parameters.clone(),
+            path_prefix: self.path_prefix.clone(),
+            groups_claim: self.groups_claim.clone(),
+            email_claim: self.email_claim.clone(),
+            bearer_tokens: self.bearer_tokens.clone(),
+            api_routes: self.api_routes.clone(),
             redirect_url: self.redirect_url.clone(),
             scopes: self.scopes.clone(),
             session_lifetime: self.session_lifetime,
@@ -138,6 +269,22 @@ impl<C, T> OidcSettings<C, T> {
             forward_access_token: self.forward_access_token,
             forward_id_token: self.forward_id_token,
         }
+    }
+
+    /// Returns the path under which the login endpoints are served.
+    pub fn path_prefix(&self) -> &str {
+        self.path_prefix.as_deref().unwrap_or(DEFAULT_PATH_PREFIX)
+    }
+
+    /// Returns `true` if a field is set that sidecars before configuration version 5 would ignore.
+    pub(crate) fn uses_version_5_fields(&self) -> bool {
+        !is_default(&self.endpoints)
+            || !self.authorization_parameters.is_empty()
+            || self.path_prefix.is_some()
+            || self.groups_claim.is_some()
+            || self.email_claim.is_some()
+            || self.bearer_tokens.is_some()
+            || !self.api_routes.is_empty()
     }
 
     /// Returns the space-separated `scope` parameter.

@@ -88,6 +88,11 @@ async fn rejects_invalid_authentication() -> anyhow::Result<()> {
             "redirectUrl must have no query",
         ),
         (
+            "path prefix with a trailing slash",
+            with_auth("oidc: {issuer: 'https://a', clientSecret: {name: a}, pathPrefix: /sso/}"),
+            "oidc.pathPrefix",
+        ),
+        (
             "session refresh too short",
             with_auth("oidc: {issuer: 'https://a', clientSecret: {name: a}, refresh: 1s}"),
             "sessionLifetime and refresh must be 1m to 8760h",

@@ -40,8 +40,6 @@ def rd(target: str) -> str:
     return "LOG-IN /oauth2/start?rd=" + urllib.parse.quote(target, safe="")
 
 
-TEXT = ("errors are one line that says what to do", {"type": "text/plain"})
-NO_PAGE = ("only who wants to see a page is sent to log in", {"status": "401"})
 NOT_BEGUN = ("nothing is believed of a login that was not begun here", {"status": "400"})
 BOTH_OUT = ("otherwise the next login would need no password", {"location": "/end_session SITE/a"})
 KEPT = "the next login replaces the cookie"
@@ -57,13 +55,13 @@ ROWS = {
     "page": [
         Row("nobody", "GET /a?b=c", PAGE),
         Row("nobody", "HEAD /a", PAGE),
-        Row("nobody", "GET /a", FETCH, **but(TEXT)),
-        Row("nobody", "GET /a", {"X-Requested-With": "XMLHttpRequest"}, **but(NO_PAGE)),
-        Row("nobody", "POST /a", PAGE, **but(NO_PAGE)),
-        Row("nobody", "GET /a", SOCKET, **but(NO_PAGE)),
+        Row("nobody", "GET /a", FETCH),
+        Row("nobody", "GET /a", {"X-Requested-With": "XMLHttpRequest"}),
+        Row("nobody", "POST /a", PAGE),
+        Row("nobody", "GET /a", SOCKET),
         Row("nobody", "OPTIONS /a", {}),
         Row("nobody", "GET /public/a", CLAIMED),
-        Row("nobody", "POST /public/a", FETCH, **but(TEXT)),
+        Row("nobody", "POST /public/a", FETCH),
         Row("nobody", "GET /ping", {}),
         Row("nobody", "GET /ready", {}),
         Row("nobody", "GET /robots.txt", {}),
@@ -74,7 +72,7 @@ ROWS = {
         Row("nobody", "GET /oauth2/callback?code=a&state=b:c", PAGE, **but(NOT_BEGUN)),
         Row("nobody", "GET /oauth2/callback?error=access_denied&state=b:c", PAGE, **but(NOT_BEGUN)),
         Row("ada", "LOG-IN /a?b=c", PAGE),
-        Row("eve", "LOG-IN /a", PAGE, **but(TEXT)),
+        Row("eve", "LOG-IN /a", PAGE),
         Row("ada", "LOG-IN /oauth2/start", PAGE | {"X-Auth-Request-Redirect": "/a?b=c"}),
         Row("ada", "LOG-IN /oauth2/sign_in?rd=/b", PAGE | {"X-Auth-Request-Redirect": "/a"}),
         Row("ada", rd("/a?b=c&d=e#f"), PAGE),
@@ -104,7 +102,7 @@ ROWS = {
         Row("nobody", "GET /a", ROBOT),
         Row("nobody", "GET /oauth2/auth", ROBOT),
         Row("nobody", "GET /oauth2/userinfo", ROBOT),
-        Row("nobody", "GET /a", FETCH | {"Authorization": "Basic cm9ib3Q6eA=="}, **but(TEXT)),
+        Row("nobody", "GET /a", FETCH | {"Authorization": "Basic cm9ib3Q6eA=="}),
     ],
     "ingress": [
         Row("nobody", "GET /a", PAGE),
@@ -114,14 +112,14 @@ ROWS = {
     ],
     "asked": [
         Row("nobody", "GET /", PAGE | {"X-Forwarded-Uri": "/a?b=c"}),
-        Row("nobody", "GET /", FETCH | {"X-Forwarded-Uri": "/a?b=c"}, **but(TEXT)),
+        Row("nobody", "GET /", FETCH | {"X-Forwarded-Uri": "/a?b=c"}),
         Row("nobody", "GET /", PAGE | {"X-Forwarded-Uri": "/public/a"}, NOT_OPEN, status="302"),
         Row("nobody", "GET /oauth2/auth", {"X-Forwarded-Uri": "/public/a"}, NOT_OPEN, status="401"),
         Row("ada", "LOG-IN /", PAGE | {"X-Forwarded-Uri": "/a?b=c"}),
         Row("ada", "LOG-IN /oauth2/sign_in", PAGE | {"X-Forwarded-Uri": "/oauth2/sign_in"}),
         Row("ada", "LOG-IN /oauth2/sign_in?rd=https://shop.example.com/a", PAGE),
         Row("ada", "GET /", PAGE | {"X-Forwarded-Uri": "/a?b=c"}),
-        Row("ada", "GET /?allowed_groups=staff", PAGE),
+        Row("ada", "GET /?allowed_groups=staff", PAGE, "the page names the account", type="text/html"),
         Row("ada", "GET /oauth2/auth", {"X-Forwarded-Uri": "/a"}),
         Row("nobody", "GET /oauth2/sign_out?rd=/a", PAGE, **but(BOTH_OUT)),
     ],

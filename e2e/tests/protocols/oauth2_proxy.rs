@@ -1,7 +1,7 @@
 //! Differential test: with the same settings, `sidecar login` and oauth2-proxy must respond alike to the same
 //! requests.
 
-use std::{fs, net::SocketAddr, path::Path};
+use std::{fs, net::SocketAddr, path::Path, process::Command};
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -105,5 +105,30 @@ fn sidecar_login_matches_oauth2_proxy() -> Result<()> {
     let arguments: Vec<_> = mode_args.iter().map(String::as_str).collect();
     let output = run_python(&script, &arguments)?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+#[test]
+fn documented_configurations_admit_same_users() -> Result<()> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/protocols/oauth2_proxy_providers.py");
+    let sidecar = built_binary_path("sidecar")?;
+    let oauth2_proxy = testkit::prebuilt_tool_path("oauth2-proxy")?;
+    let ports = [(); 4].map(|()| free_port().to_string()).join(",");
+    let output = run_python(&script, &[&sidecar.to_string_lossy(), &oauth2_proxy.to_string_lossy(), &ports])?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+#[test]
+fn migration_table_lists_every_flag() -> Result<()> {
+    let table =
+        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/oauth2-proxy-flags.md"))?;
+    let output = Command::new(testkit::prebuilt_tool_path("oauth2-proxy")?).arg("--help").output()?;
+    let help = String::from_utf8(output.stderr)?;
+    let words = help.lines().filter_map(|line| line.split_whitespace().next());
+    let flags: Vec<_> = words.filter(|word| word.starts_with("--")).collect();
+    ensure!(flags.len() > 160, "the help lists too few flags: {help}");
+    let missing: Vec<_> = flags.iter().filter(|flag| !table.contains(&format!("| `{flag}` |"))).collect();
+    ensure!(missing.is_empty(), "these flags are not classified: {missing:?}");
     Ok(())
 }

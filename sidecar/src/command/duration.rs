@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The longest duration that any flag accepts.
+/// The longest duration that [`parse`] accepts.
 const MAX_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// An error parsing a duration.
@@ -16,6 +16,11 @@ pub(super) enum DurationError {
 
 /// Parses a duration in Go's syntax, or a whole number of seconds without a unit.
 pub(super) fn parse(text: &str) -> Result<Duration, DurationError> {
+    Some(parse_unlimited(text)?).filter(|duration| *duration <= MAX_DURATION).ok_or(DurationError::TooLong)
+}
+
+/// Like [`parse`], but allows more than one week.
+pub(super) fn parse_unlimited(text: &str) -> Result<Duration, DurationError> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     let mut total = 0.0;
     if rest.is_empty() {
@@ -40,8 +45,7 @@ pub(super) fn parse(text: &str) -> Result<Duration, DurationError> {
         total += number * seconds;
         rest = tail;
     }
-    let duration = Duration::try_from_secs_f64(total).map_err(|_| DurationError::TooLong)?;
-    if duration > MAX_DURATION { Err(DurationError::TooLong) } else { Ok(duration) }
+    Duration::try_from_secs_f64(total).map_err(|_| DurationError::TooLong)
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ use sidecar_core::telemetry::log;
 use sidecar_net::wildcard_address;
 
 use self::help::HelpLayout;
+pub use self::login::render_flag_table as render_oauth2_proxy_flags;
 use crate::{redirect, runtime};
 
 /// Local load balancer for HTTP, TCP and UDP, with a key-value store and an S3 cache.
@@ -114,8 +115,8 @@ enum SidecarSubcommand {
     /// Load balance TCP connections or UDP datagrams across the given servers (replaces SideLB)
     #[command(examples = l4::EXAMPLES)]
     L4(l4::L4Args),
-    /// Require an OpenID Connect login in front of an application (replaces oauth2-proxy)
-    #[command(examples = login::EXAMPLES)]
+    /// Require a login in front of an application (replaces oauth2-proxy)
+    #[command(version, examples = login::EXAMPLES)]
     Login(Box<login::LoginArgs>),
     /// Serve a replicated key-value store over HTTP (replaces k8s-gossipcar)
     #[command(examples = kv::EXAMPLES)]

@@ -212,7 +212,8 @@ impl ListenerManager {
 
     /// Returns a message for each problem that a running listener currently reports.
     pub(super) fn problems(&self) -> impl Iterator<Item = String> {
-        self.running.iter().flat_map(|open| open.listener.problems())
+        let logins = self.services.credential_stores.oidc_clients.problems();
+        self.running.iter().flat_map(|open| open.listener.problems()).chain(logins)
     }
 
     /// Returns the number of open connections, excluding those of removed listeners.

@@ -193,7 +193,9 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     let tls = net::tls::TlsStore::register(&mut registry);
     let dns = Arc::new(SystemDns::default());
     let key_sets = http::JwksRegistry::register(&mut registry, tls.clone(), dns.clone());
-    let credential_stores = http::CredentialStores { key_sets, ..http::CredentialStores::default() };
+    let oidc_clients = http::OidcClients::register(&mut registry);
+    let credential_stores =
+        http::CredentialStores { key_sets, oidc_clients, ..http::CredentialStores::default() };
     tasks.spawn(stop.clone().run_until_cancelled_owned(credential_stores.clone().watch()));
     let log_writer =
         AccessLogWriter::start(io::stdout(), &mut registry).map_err(RuntimeError::ThreadSpawn)?;

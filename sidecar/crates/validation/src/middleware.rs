@@ -6,7 +6,7 @@ use crds::{
     config::{
         Authentication, HttpListener, Jwt, ListenerTls, MAX_EXTERNAL_AUTH_TIMEOUT, MAX_JWKS_REFRESH_INTERVAL,
         MAX_JWT_LEEWAY, MAX_RATE_LIMIT_PERIOD, MAX_SESSION_DURATION, MIN_JWKS_REFRESH_INTERVAL,
-        MIN_SESSION_DURATION, Oidc, RateLimit, RateLimitScope,
+        MIN_SESSION_DURATION, Oidc, RESERVED_AUTHORIZATION_PARAMETERS, RateLimit, RateLimitScope,
     },
     units::{Duration, HttpUrl},
 };
@@ -126,11 +126,14 @@ fn check_basic_oidc_and_external_auth(settings: &Authentication, scope: &mut Fie
 }
 
 fn check_oidc(oidc: &Oidc, scope: &mut FieldScope<'_>) {
-    if oidc.tls.is_some() && !oidc.issuer.is_secure() {
+    // oauth2-proxy has providers that are not OpenID Connect, and applies its TLS settings to all of their
+    // URLs. It also accepts shorter sessions.
+    let is_standard = oidc.oauth2_proxy().is_none();
+    if is_standard && oidc.tls.is_some() && !oidc.issuer.is_secure() {
         let message = "tls requires an https issuer";
         scope.field("tls").report(message, "remove it, or use an https issuer");
     }
-    if !oidc.scopes.is_empty() && !oidc.scopes.iter().any(|scope| scope == "openid") {
+    if is_standard && !oidc.scopes.is_empty() && !oidc.scopes.iter().any(|scope| scope == "openid") {
         scope
             .field("scopes")
             .report("without the openid scope, the issuer does not identify the user", "add openid");
@@ -138,9 +141,17 @@ fn check_oidc(oidc: &Oidc, scope: &mut FieldScope<'_>) {
     if oidc.redirect_url.as_ref().is_some_and(|url| url.path().contains('?')) {
         scope.field("redirectUrl").report("must not have a query", "remove the query");
     }
-    let is_out_of_range = |time: Duration| time < MIN_SESSION_DURATION || time > MAX_SESSION_DURATION;
+    let min_duration = if is_standard { MIN_SESSION_DURATION } else { Duration::from_secs(1) };
+    let is_out_of_range = |time: Duration| time < min_duration || time > MAX_SESSION_DURATION;
     if is_out_of_range(oidc.session_lifetime) || oidc.refresh.is_some_and(is_out_of_range) {
-        scope.report("sessionLifetime or refresh is out of range", "use a duration from 1m to 8760h");
+        let remedy = format!("use a duration from {min_duration} to 8760h");
+        scope.report("sessionLifetime or refresh is out of range", remedy);
+    }
+    for (index, parameter) in oidc.authorization_parameters.iter().enumerate() {
+        if RESERVED_AUTHORIZATION_PARAMETERS.contains(&parameter.name.as_str()) {
+            let message = format!("the sidecar sets {} itself", parameter.name);
+            scope.list_item("authorizationParameters", index).report(message, "remove the parameter");
+        }
     }
     if let Some(tls) = &oidc.tls {
         check_backend_tls(tls, &mut scope.field("tls"));

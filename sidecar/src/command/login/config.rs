@@ -1,18 +1,16 @@
 //! Converts the `sidecar login` arguments to a sidecar configuration. Performs no I/O.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crds::{
     config::{
-        AllowRule, Authentication, BackendRef, BackendSource, BackendTls, ClaimRule, DnsBackend,
-        HttpListener, HttpMethod, HttpRoute, HttpSettings, ListenerTls, Oauth2Proxy, Oidc, OidcClientFiles,
-        PasswordsFile, PathMatch, PathMatchType, PublicRequest, RouteMatch, RouteTimeouts, SidecarConfig,
-        Site,
+        AccessLog, BackendRef, BackendSource, BackendTls, DnsBackend, HttpListener, HttpRoute, HttpSettings,
+        HttpTimeouts, ListenerTls, PathMatch, PathMatchType, RouteMatch, RouteTimeouts, SidecarConfig, Site,
     },
-    units::{Address, Duration, HttpUrl, IpNetwork, ListenAddress, RedirectHost, ValueError, redact_url},
+    units::{Address, Duration, HttpUrl, IpNetwork, ListenAddress, ValueError, redact_url},
 };
 
-use super::arguments::{LoginArgs, OidcProvider};
+use super::{arguments::LoginArgs, authentication::build_authentication, secrets::SecretPaths};
 
 /// The listener name in logs and metrics.
 const LISTENER_NAME: &str = "login";
@@ -21,20 +19,6 @@ const LISTENER_NAME: &str = "login";
 const PRIVATE_NETWORKS: [&str; 7] =
     ["127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "::1/128", "fc00::/7"];
 
-/// The default path of the OAuth redirect URL.
-const CALLBACK_PATH: &str = "/oauth2/callback";
-
-const DEFAULT_COOKIE_NAME: &str = "_oauth2_proxy";
-const MAX_COOKIE_NAME_LEN: usize = 128;
-
-/// The paths of the files that hold the login secrets.
-#[derive(Debug, Clone, Default)]
-pub(super) struct SecretPaths {
-    pub(super) client_id: String,
-    pub(super) client_secret: String,
-    pub(super) cookie_secret: String,
-}
-
 /// Builds the configuration. An error names the offending flag.
 pub(super) fn build_config(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<SidecarConfig, String> {
     let tls = arguments.tls_cert_file.as_ref().map(|certificate| ListenerTls {
@@ -42,37 +26,82 @@ pub(super) fn build_config(arguments: &LoginArgs, secrets: &SecretPaths) -> Resu
         key_file: arguments.tls_key_file.clone(),
         ..ListenerTls::default()
     });
+    let tls = tls.map(|mut tls| {
+        tls.settings.min_version = arguments.tls_min_version.unwrap_or(tls.settings.min_version);
+        tls
+    });
     let (flag, address) = match tls {
         Some(_) => ("--https-address", &arguments.https_address),
         None => ("--http-address", &arguments.http_address),
     };
-    let (ip, port) = parse_listen_address(address)
-        .ok_or_else(|| format!("{flag}: expected [HOST]:PORT, such as :4180"))?;
+    let (address, port) = match address.strip_prefix("unix://") {
+        Some(path) => {
+            (format!("unix:{path}").parse().map_err(|error: ValueError| format!("{flag}: {error}"))?, None)
+        }
+        None => {
+            let address = parse_listen_address(flag, address)?;
+            (ListenAddress::Ip(address.ip()), Some(address.port()))
+        }
+    };
     let (sites, routes) = build_sites_and_routes(arguments)?;
     let listener = HttpListener {
-        address: ListenAddress::Ip(ip),
+        address,
+        port,
         tls,
         routes,
         settings: HttpSettings {
             forwarded_headers: true,
             trusted_proxies: trusted_proxies(arguments)?,
+            timeouts: upstream_timeouts(arguments),
+            access_log: arguments.request_logging.then(AccessLog::default),
             ..HttpSettings::default()
         },
-        authentication: Some(build_authentication(arguments, secrets)?),
-        ..HttpListener::new(LISTENER_NAME, port, sites)
+        authentication: Some(build_authentication(arguments, secrets, static_response_status(arguments)?)?),
+        ..HttpListener::new(LISTENER_NAME, 0, sites)
     };
     Ok(SidecarConfig { http: vec![listener], ..SidecarConfig::default() })
 }
 
-fn parse_listen_address(text: &str) -> Option<(IpAddr, u16)> {
-    let text = text.strip_prefix("http://").unwrap_or(text);
-    let (host, port) = text.rsplit_once(':')?;
-    let ip = match host.trim_matches(['[', ']']) {
-        "" => Ipv4Addr::UNSPECIFIED.into(),
-        "localhost" => Ipv4Addr::LOCALHOST.into(),
-        host => host.parse().ok()?,
+/// Returns the address that serves `/metrics`.
+pub(super) fn admin_address(arguments: &LoginArgs) -> Result<SocketAddr, String> {
+    let address = arguments.metrics_address.as_deref().filter(|address| *address != "-");
+    address.map_or(Ok(arguments.admin_address), |address| parse_listen_address("--metrics-address", address))
+}
+
+/// Returns a warning for each upstream setting that has no effect.
+pub(super) fn upstream_warnings(arguments: &LoginArgs) -> Vec<String> {
+    let is_static = |upstream: &String| static_upstream_status(upstream).is_some();
+    let is_mixed = arguments.upstreams.iter().any(is_static) && !arguments.upstreams.iter().all(is_static);
+    let is_short =
+        arguments.upstream_timeout.is_some_and(|timeout| timeout < HttpTimeouts::default().idle.as_std());
+    let warnings = [
+        (is_mixed, "ignoring the static --upstream: paths without an application get 404"),
+        (is_short, "ignoring --upstream-timeout: the sidecar waits at least 5m for a response"),
+    ];
+    warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned()).collect()
+}
+
+fn parse_listen_address(flag: &str, text: &str) -> Result<SocketAddr, String> {
+    let parse = || {
+        let (host, port) = text.strip_prefix("http://").unwrap_or(text).rsplit_once(':')?;
+        let ip = match host.trim_matches(['[', ']']) {
+            "" => Ipv4Addr::UNSPECIFIED.into(),
+            "localhost" => Ipv4Addr::LOCALHOST.into(),
+            host => host.parse().ok()?,
+        };
+        Some(SocketAddr::new(ip, port.parse().ok().filter(|port| *port != 0)?))
     };
-    Some((ip, port.parse().ok().filter(|port| *port != 0)?))
+    parse().ok_or_else(|| format!("{flag}: expected [HOST]:PORT, such as :4180"))
+}
+
+fn upstream_timeouts(arguments: &LoginArgs) -> HttpTimeouts {
+    let defaults = HttpTimeouts::default();
+    let requested = Duration::from_secs(arguments.upstream_timeout.unwrap_or_default().as_secs());
+    HttpTimeouts {
+        idle: defaults.idle.max(requested),
+        keep_alive: if arguments.disable_keep_alives { Duration::from_secs(0) } else { defaults.keep_alive },
+        ..defaults
+    }
 }
 
 /// Returns one site per upstream URL and the routes that select them by path. A single upstream at `/` needs
@@ -84,26 +113,16 @@ fn build_sites_and_routes(arguments: &LoginArgs) -> Result<(Vec<Site>, Vec<HttpR
         if static_upstream_status(text).is_some() {
             continue;
         }
-        let invalid = || {
-            format!(
-                "--upstream: {:?} is not a valid application URL; use one such as http://127.0.0.1:8080/",
-                redact_url(text)
-            )
-        };
-        let url: HttpUrl = text.parse().map_err(|_| invalid())?;
-        let source = match url.host().parse::<IpAddr>() {
-            Ok(ip) => {
-                let address = Address::from((ip, url.port())).to_string();
-                BackendSource::Addresses(vec![address.parse().map_err(|_| invalid())?])
-            }
-            Err(_) => {
-                BackendSource::Dns(DnsBackend::new(url.host().parse().map_err(|_| invalid())?, url.port()))
-            }
-        };
         let name = format!("upstream{number}");
-        let tls = url.is_secure().then(BackendTls::default);
-        sites.push(Site { tls, ..Site::new(name.clone(), vec![source.into()]) });
-        let path = PathMatch { kind: PathMatchType::PathPrefix, value: url.path().to_owned() };
+        let (site, path) = build_site(arguments, &name, text).ok_or_else(|| {
+            let remedy = match text.starts_with("file:") {
+                true => "serve the files with a web server, and use its URL",
+                false => "use one such as http://127.0.0.1:8080/",
+            };
+            format!("--upstream: {:?} is not a valid application URL; {remedy}", redact_url(text))
+        })?;
+        sites.push(site);
+        let path = PathMatch { kind: PathMatchType::PathPrefix, value: path };
         let backend =
             BackendRef { name: name.clone(), port: None, namespace: None, weight: 1, canary: false };
         routes.push(HttpRoute {
@@ -125,6 +144,28 @@ fn build_sites_and_routes(arguments: &LoginArgs) -> Result<(Vec<Site>, Vec<HttpR
     Ok((sites, routes))
 }
 
+/// Returns the site for an upstream URL, and the path prefix that it serves.
+fn build_site(arguments: &LoginArgs, name: &str, upstream: &str) -> Option<(Site, String)> {
+    let static_source = |address: String| Some(BackendSource::Addresses(vec![address.parse().ok()?]));
+    if let Some(path) = upstream.strip_prefix("unix://") {
+        return Some((Site::new(name, vec![static_source(format!("unix:{path}"))?.into()]), "/".to_owned()));
+    }
+    let url: HttpUrl = upstream.parse().ok()?;
+    let source = match url.host().parse::<IpAddr>() {
+        Ok(ip) => {
+            // Go connects to the local host for 0.0.0.0.
+            let ip = if ip == Ipv4Addr::UNSPECIFIED { Ipv4Addr::LOCALHOST.into() } else { ip };
+            static_source(Address::from((ip, url.port())).to_string())?
+        }
+        Err(_) => BackendSource::Dns(DnsBackend::new(url.host().parse().ok()?, url.port())),
+    };
+    let mut tls = BackendTls::default();
+    tls.settings.insecure_skip_verify = arguments.ssl_upstream_insecure_skip_verify;
+    let mut site = Site { tls: url.is_secure().then_some(tls), ..Site::new(name, vec![source.into()]) };
+    site.settings.host = (!arguments.pass_host_header).then(|| url.authority().to_owned());
+    Some((site, url.path().to_owned()))
+}
+
 /// Returns the status code of a placeholder upstream such as `static://202`, or `None` for a real upstream. A
 /// placeholder is used when the sidecar only answers another proxy's auth subrequests.
 fn static_upstream_status(upstream: &str) -> Option<&str> {
@@ -134,6 +175,9 @@ fn static_upstream_status(upstream: &str) -> Option<&str> {
 /// Returns the fixed response status if every upstream is a placeholder such as `static://202`, and `None`
 /// otherwise.
 fn static_response_status(arguments: &LoginArgs) -> Result<Option<u16>, String> {
+    if arguments.upstreams.is_empty() {
+        return Ok(Some(404));
+    }
     let mut texts = arguments.upstreams.iter().map(|text| static_upstream_status(text));
     let (Some(Some(text)), true) = (texts.next(), texts.all(|text| text.is_some())) else { return Ok(None) };
     let status = text.parse().ok().filter(|status| (200..600).contains(status));
@@ -152,154 +196,4 @@ fn trusted_proxies(arguments: &LoginArgs) -> Result<Vec<IpNetwork>, String> {
     let network =
         |text: &&str| text.parse().map_err(|error: ValueError| format!("--trusted-proxy-ip: {error}"));
     networks.iter().map(network).collect()
-}
-
-fn build_authentication(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<Authentication, String> {
-    let parse_url = |url: &str| url.parse().map_err(|error: ValueError| error.to_string());
-    let issuer = match (&arguments.oidc_issuer_url, arguments.provider) {
-        (Some(issuer), _) => issuer.clone(),
-        (None, OidcProvider::Google) => parse_url("https://accounts.google.com")?,
-        (None, OidcProvider::Gitlab) => parse_url("https://gitlab.com")?,
-        (None, OidcProvider::Oidc | OidcProvider::KeycloakOidc) => {
-            return Err(
-                "--oidc-issuer-url: required for this provider; set it to the issuer's URL".to_owned()
-            );
-        }
-    };
-    let client = OidcClientFiles {
-        client_id_file: secrets.client_id.clone(),
-        client_secret_file: secrets.client_secret.clone(),
-        cookie_secret_file: secrets.cookie_secret.clone(),
-        oauth2_proxy: Some(Oauth2Proxy {
-            status: static_response_status(arguments)?,
-            secure: arguments.cookie_secure,
-            response_headers: arguments.set_xauthrequest,
-            cookie_name: parse_cookie_name(&arguments.cookie_name)?,
-        }),
-    };
-    let ca = arguments.provider_ca_file.as_ref();
-    let seconds = |time: std::time::Duration| Duration::from_secs(time.as_secs());
-    let domain = arguments.cookie_domain.as_ref().map(|domain| domain.trim_start_matches('.').parse());
-    let oidc = Oidc {
-        redirect_url: arguments.redirect_url.as_ref().map(with_default_callback_path).transpose()?,
-        scopes: arguments
-            .scope
-            .iter()
-            .flat_map(|scope| scope.split_whitespace())
-            .map(str::to_owned)
-            .collect(),
-        session_lifetime: seconds(arguments.cookie_expire),
-        refresh: Some(seconds(arguments.cookie_refresh)).filter(|refresh| !refresh.as_std().is_zero()),
-        cookie_domain: domain.transpose().map_err(|error: ValueError| format!("--cookie-domain: {error}"))?,
-        redirect_hosts: redirect_hosts(arguments)?,
-        forward_access_token: arguments.pass_access_token,
-        forward_id_token: arguments.pass_authorization_header || arguments.set_authorization_header,
-        tls: ca.map(|file| BackendTls { ca_file: Some(file.clone()), ..BackendTls::default() }),
-        ..Oidc::new(issuer, client)
-    };
-    Ok(Authentication {
-        oidc: Some(oidc),
-        basic: arguments.htpasswd_file.as_ref().map(|file| PasswordsFile {
-            file: file.clone(),
-            // htpasswd users have no email address and no groups, so they cannot match any allow rule. Let
-            // them in without a match, unless access is restricted to certain groups.
-            always_allowed: arguments.allowed_groups.is_empty(),
-        }),
-        allow: allow_rules(arguments),
-        public: auth_exemption_rules(arguments)?,
-        ..Authentication::default()
-    })
-}
-
-/// Appends the default callback path to a URL that has no path.
-fn with_default_callback_path(url: &HttpUrl) -> Result<HttpUrl, String> {
-    let has_path = url.as_str().split_once("://").is_some_and(|(_, rest)| rest != url.authority());
-    let url = if has_path { url.as_str().to_owned() } else { format!("{}{CALLBACK_PATH}", url.as_str()) };
-    url.parse().map_err(|error: ValueError| format!("--redirect-url: {error}"))
-}
-
-/// Validates a cookie name and strips a `__Host-` or `__Secure-` prefix, which the sidecar adds itself.
-/// Returns `None` for the default name.
-fn parse_cookie_name(text: &str) -> Result<Option<String>, String> {
-    let name = ["__Host-", "__Secure-"].iter().find_map(|prefix| text.strip_prefix(prefix)).unwrap_or(text);
-    let is_valid = (1..=MAX_COOKIE_NAME_LEN).contains(&name.len())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
-    if !is_valid {
-        return Err(format!(
-            "--cookie-name: {text:?} is not a valid cookie name; use up to {MAX_COOKIE_NAME_LEN} letters, digits, - and _"
-        ));
-    }
-    Ok(Some(name.to_owned()).filter(|name| name != DEFAULT_COOKIE_NAME))
-}
-
-/// Builds the access rule: a user must have an allowed email domain and belong to an allowed group.
-fn allow_rules(arguments: &LoginArgs) -> Vec<AllowRule> {
-    let rule = |claim: &str, values: Vec<String>| {
-        (!values.is_empty()).then(|| ClaimRule { claim: claim.to_owned(), values })
-    };
-    let domains = match arguments.email_domains.iter().any(|domain| domain == "*") {
-        true => Vec::new(),
-        false => arguments
-            .email_domains
-            .iter()
-            .map(|domain| match domain.trim_start_matches('*') {
-                suffix if suffix.starts_with('.') => format!("*{suffix}"),
-                domain => format!("*@{domain}"),
-            })
-            .collect(),
-    };
-    let claims: Vec<_> = [rule("email", domains), rule("groups", arguments.allowed_groups.clone())]
-        .into_iter()
-        .flatten()
-        .collect();
-    if claims.is_empty() { Vec::new() } else { vec![AllowRule { names: Vec::new(), claims }] }
-}
-
-/// Builds the rules for requests that skip authentication. As in oauth2-proxy, a regex matches anywhere in
-/// the path.
-fn auth_exemption_rules(arguments: &LoginArgs) -> Result<Vec<PublicRequest>, String> {
-    let rule = |text: &String| {
-        let (method, expression) = match text.split_once('=') {
-            Some((method, expression))
-                if method.bytes().all(|byte| byte.is_ascii_alphabetic()) && !method.is_empty() =>
-            {
-                let parsed = serde_json::from_value(method.to_uppercase().into());
-                (
-                    Some(
-                        parsed.map_err(|_| {
-                            format!("--skip-auth-route: {method:?} is not a supported method")
-                        })?,
-                    ),
-                    expression,
-                )
-            }
-            Some((method, _)) if method.ends_with('!') => {
-                return Err(format!(
-                    "--skip-auth-route: the negated rule {text:?} is not supported; list the paths that need no login"
-                ));
-            }
-            _ => (None, text.as_str()),
-        };
-        let path =
-            PathMatch { kind: PathMatchType::RegularExpression, value: format!(".*(?:{expression}).*") };
-        Ok(PublicRequest { path, method })
-    };
-    let preflight = arguments
-        .skip_auth_preflight
-        .then(|| PublicRequest { method: Some(HttpMethod::Options), ..PublicRequest::default() });
-    // Skip empty rules, such as one from a trailing comma. An empty regex would make every path public.
-    let routes = arguments.skip_auth_routes.iter().filter(|route| !route.is_empty());
-    routes.map(rule).chain(preflight.map(Ok)).collect()
-}
-
-fn redirect_hosts(arguments: &LoginArgs) -> Result<Vec<RedirectHost>, String> {
-    // A leading dot matches the domain itself as well as its subdomains.
-    let hosts = arguments.whitelist_domains.iter().flat_map(|text| {
-        let domain = text.trim_start_matches('*').strip_prefix('.');
-        domain.map(|domain| format!("*.{domain}")).into_iter().chain([domain.unwrap_or(text).to_owned()])
-    });
-    let host = |text: String| {
-        text.to_lowercase().parse().map_err(|error: ValueError| format!("--whitelist-domain: {error}"))
-    };
-    hosts.map(host).collect()
 }

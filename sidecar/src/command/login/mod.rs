@@ -4,13 +4,24 @@
 //! All argument errors are reported before any listener is opened.
 
 mod arguments;
+mod authentication;
 mod config;
+mod flag_table;
+mod provider;
+mod secrets;
 mod settings;
+mod unsupported;
 
 #[cfg(test)]
 mod tests;
 
-use std::{ffi::OsString, fs, io, path::PathBuf};
+use std::{
+    ffi::OsString,
+    fs,
+    io::{self, Write},
+    net::SocketAddr,
+    path::PathBuf,
+};
 
 use anyhow::{Context, anyhow};
 use clap::{Command, error::ErrorKind};
@@ -21,16 +32,10 @@ use sidecar_core::{
 };
 
 pub(super) use self::arguments::{EXAMPLES, LoginArgs};
-use self::config::SecretPaths;
-use super::{inline_config, secret_file::SecretFile};
+pub use self::flag_table::render_flag_table;
+use self::secrets::{SecretFiles, SecretPaths};
+use super::inline_config;
 use crate::runtime;
-
-/// The files that hold the secrets from the arguments.
-struct SecretFiles {
-    client_id: SecretFile,
-    client_secret: Option<SecretFile>,
-    cookie_secret: Option<SecretFile>,
-}
 
 /// Merges settings from the environment and the `--config` file into the arguments that follow the command
 /// name.
@@ -50,12 +55,14 @@ pub(super) fn merge_settings(
         .map_err(invalid_value)
 }
 
-/// Returns the value of `--config`, if present.
+/// Returns the value of the last `--config`, if present.
 fn find_config_path(arguments: &[OsString]) -> Option<PathBuf> {
-    let index = arguments.iter().position(|argument| argument == "--config");
-    let next = index.and_then(|index| arguments.get(index + 1)).map(PathBuf::from);
-    next.or_else(|| {
-        arguments.iter().find_map(|argument| argument.to_str()?.strip_prefix("--config=").map(PathBuf::from))
+    arguments.iter().enumerate().rev().find_map(|(index, argument)| {
+        let flag = argument.to_str()?.strip_prefix('-')?.trim_start_matches('-');
+        match flag.strip_prefix("config")? {
+            "" => arguments.get(index + 1).map(PathBuf::from),
+            rest => rest.strip_prefix('=').map(PathBuf::from),
+        }
     })
 }
 
@@ -63,13 +70,33 @@ fn find_config_path(arguments: &[OsString]) -> Option<PathBuf> {
 pub(super) fn execute(arguments: LoginArgs) -> anyhow::Result<()> {
     // The secret files exist only as long as this value lives.
     let secrets = SecretFiles::from_args(&arguments)?;
-    let document = build_config_document(&arguments, &secrets.paths(&arguments))?;
+    let admin_address = config::admin_address(&arguments).map_err(|error| anyhow!(error))?;
+    let document = build_config_document(&arguments, &secrets.paths, admin_address)?;
     log::init(log::Level::Info, None);
-    Ok(runtime::run(inline_config::runtime_options(document, arguments.admin_address, arguments.threads))?)
+    for warning in collect_warnings(&arguments) {
+        tracing::warn!("{warning}");
+    }
+    if arguments.config_test {
+        return Ok(writeln!(io::stdout(), "configuration is valid")?);
+    }
+    Ok(runtime::run(inline_config::runtime_options(document, admin_address, arguments.threads))?)
+}
+
+/// Returns one warning for each setting that has no effect.
+fn collect_warnings(arguments: &LoginArgs) -> Vec<String> {
+    let mut warnings = arguments.warnings.clone();
+    warnings.extend(provider::provider_warnings(arguments));
+    warnings.extend(config::upstream_warnings(arguments));
+    warnings.extend(authentication::cookie_warnings(arguments));
+    warnings
 }
 
 /// Builds the serialized configuration and validates it like a configuration file.
-fn build_config_document(arguments: &LoginArgs, secrets: &SecretPaths) -> anyhow::Result<ConfigDocument> {
+fn build_config_document(
+    arguments: &LoginArgs,
+    secrets: &SecretPaths,
+    admin_address: SocketAddr,
+) -> anyhow::Result<ConfigDocument> {
     let config = config::build_config(arguments, secrets).map_err(|error| anyhow!(error))?;
     let mut config =
         serde_json::to_value(&config).context("failed to serialize the arguments as a configuration")?;
@@ -77,7 +104,7 @@ fn build_config_document(arguments: &LoginArgs, secrets: &SecretPaths) -> anyhow
         // A configuration file must include `sites` even if it is empty.
         listener.entry("sites").or_insert_with(|| Value::Array(Vec::new()));
     }
-    inline_config::to_validated_document(&config, arguments.admin_address, |problem| {
+    inline_config::to_validated_document(&config, admin_address, |problem| {
         describe_problem_with_flag_name(arguments, problem, secrets)
     })
 }
@@ -92,14 +119,27 @@ fn describe_problem_with_flag_name(
     // Secrets passed as flags are stored in temporary files, whose paths mean nothing to the user. Show the
     // flag name instead.
     let paths = [&secrets.client_id, &secrets.client_secret, &secrets.cookie_secret];
-    let internal_paths = paths.into_iter().filter(|path| path.starts_with("/proc/self/"));
+    let internal_paths =
+        paths.into_iter().chain(&secrets.provider_ca_bundle).filter(|path| path.starts_with("/proc/self/"));
     let message = internal_paths.fold(problem.message.clone(), |message, path| message.replace(path, flag));
     format!("{flag}: {message}; {}", problem.remedy)
 }
 
 /// Returns the flag through which the user set a configuration field.
 fn flag_for_field(arguments: &LoginArgs, field: &str) -> Option<&'static str> {
-    Some(match field.trim_start_matches("authentication.oidc.") {
+    let field = field.trim_start_matches("authentication.oidc.").trim_start_matches("oauth2Proxy.");
+    Some(match field.split('[').next()? {
+        "clientSecretFile" if arguments.jwt_key.is_some() => "--jwt-key",
+        "clientSecretFile" if arguments.jwt_key_file.is_some() => "--jwt-key-file",
+        "clientSecretFile" if arguments.entra_id_federated_token_auth => "AZURE_FEDERATED_TOKEN_FILE",
+        "pathPrefix" => "--proxy-prefix",
+        "scopes" => "--scope",
+        "redirectHosts" => "--whitelist-domain",
+        "cookies.path" => "--cookie-path",
+        "skipRoutes" => "--skip-auth-route, --skip-auth-regex",
+        "apiPatterns" => "--api-route",
+        "allowedEmails.file" => "--authenticated-emails-file",
+        "provider.apiCredentialsFile" => "--google-service-account-json",
         "clientIdFile" => "--client-id",
         "clientSecretFile" if arguments.client_secret.is_some() => "--client-secret",
         "clientSecretFile" => "--client-secret-file",
@@ -113,28 +153,4 @@ fn flag_for_field(arguments: &LoginArgs, field: &str) -> Option<&'static str> {
         "tls.keyFile" => "--tls-key-file",
         _ => return None,
     })
-}
-
-impl SecretFiles {
-    fn from_args(arguments: &LoginArgs) -> io::Result<Self> {
-        let file =
-            |secret: &Option<String>| secret.as_ref().map(|secret| SecretFile::new(secret)).transpose();
-        Ok(Self {
-            client_id: SecretFile::new(&arguments.client_id)?,
-            client_secret: file(&arguments.client_secret)?,
-            cookie_secret: file(&arguments.cookie_secret)?,
-        })
-    }
-
-    /// Returns the path of each secret. clap ensures that each is given either inline or as a file.
-    fn paths(&self, arguments: &LoginArgs) -> SecretPaths {
-        let path = |inline: &Option<SecretFile>, user_path: &Option<String>| {
-            inline.as_ref().map(SecretFile::path).or_else(|| user_path.clone()).unwrap_or_default()
-        };
-        SecretPaths {
-            client_id: self.client_id.path(),
-            client_secret: path(&self.client_secret, &arguments.client_secret_file),
-            cookie_secret: path(&self.cookie_secret, &arguments.cookie_secret_file),
-        }
-    }
 }

@@ -6,10 +6,12 @@ use clap::{CommandFactory, FromArgMatches, Parser};
 use serde_json::{Value, json};
 
 use super::{
-    SecretFiles,
     arguments::LoginArgs,
-    config::{SecretPaths, build_config},
+    collect_warnings,
+    config::{admin_address, build_config},
+    secrets::{SecretFiles, SecretPaths},
     settings::merge_into_flags,
+    unsupported::UnsupportedFlag,
 };
 
 #[derive(Debug, Parser)]
@@ -18,16 +20,23 @@ struct TestCli {
     login: LoginArgs,
 }
 
-/// Returns the listener that these settings produce, as JSON, or the error message.
-fn build_listener(flags: &str, variables: &[(&str, &str)], file: Option<&str>) -> Result<Value, String> {
+fn parse(flags: &str, variables: &[(&str, &str)], file: Option<&str>) -> Result<LoginArgs, String> {
     let variables = variables.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     let flags = flags.split_whitespace().map(OsString::from).collect();
     let flags = merge_into_flags(flags, &TestCli::command(), variables, file)?;
     let matches = TestCli::command().try_get_matches_from([OsString::from("login")].into_iter().chain(flags));
-    let program =
-        matches.and_then(|matches| TestCli::from_arg_matches(&matches)).map_err(|error| error.to_string())?;
-    let config = build_config(&program.login, &SecretPaths::default())?;
+    let program = matches.and_then(|matches| TestCli::from_arg_matches(&matches));
+    Ok(program.map_err(|error| error.to_string())?.login)
+}
+
+/// Returns the listener that these settings produce, as JSON, or the error message.
+fn build_listener(flags: &str, variables: &[(&str, &str)], file: Option<&str>) -> Result<Value, String> {
+    let config = build_config(&parse(flags, variables, file)?, &SecretPaths::default())?;
     Ok(serde_json::to_value(&config.http[0]).unwrap())
+}
+
+fn proxy_settings(listener: &Value) -> &Value {
+    &listener["authentication"]["oidc"]["oauth2Proxy"]
 }
 
 const REQUIRED_FLAGS: &str = "--upstream=http://127.0.0.1:8080/ --client-id=a --client-secret=b --cookie-secret=0123456789abcdef \
@@ -62,16 +71,11 @@ fn converts_common_oauth2_proxy_settings() {
     assert_eq!(oidc["issuer"], "https://login.example.com/realms/a");
     assert_eq!((&oidc["sessionLifetime"], &oidc["refresh"]), (&json!("24h"), &json!("1h")));
     assert_eq!(oidc["forwardAccessToken"], true);
+    let proxy = proxy_settings(&listener);
+    assert_eq!(proxy["allowedEmails"], json!({"domains": ["example.com", ".example.org"]}));
     assert_eq!(
-        authentication["allow"],
-        json!([{"claims": [{"claim": "email", "values": ["*@example.com", "*.example.org"]}]}])
-    );
-    assert_eq!(
-        authentication["public"],
-        json!([
-            {"path": {"type": "RegularExpression", "value": ".*(?:^/health$).*"}, "method": "GET"},
-            {"path": {"type": "RegularExpression", "value": ".*(?:/assets/).*"}},
-        ])
+        proxy["skipRoutes"],
+        json!([{"method": "GET", "pattern": "^/health$"}, {"pattern": "/assets/"}])
     );
 }
 
@@ -83,7 +87,7 @@ fn routes_multiple_upstreams_by_path() {
     let routes = listener["routes"].as_array().unwrap();
     let paths: Vec<_> = routes.iter().map(|route| route["matches"][0]["path"]["value"].clone()).collect();
     assert_eq!(paths, [Value::Null, json!("/v1/")]);
-    assert!(listener["sites"][1]["tls"].is_object() && listener["authentication"]["allow"].is_null());
+    assert!(listener["sites"][1]["tls"].is_object() && proxy_settings(&listener)["allowedEmails"].is_null());
 }
 
 #[test]
@@ -100,22 +104,85 @@ fn static_upstream_has_status_but_no_site() {
 }
 
 #[test]
-fn email_and_domain_rules_match_oauth2_proxy() {
-    let flags = "--htpasswd-file=a --email-domain=example.com --whitelist-domain=.example.com,a.test";
-    let authentication =
-        build_listener(&format!("{REQUIRED_FLAGS} {flags}"), &[], None).unwrap()["authentication"].clone();
-    assert_eq!(
-        authentication["basic"]["alwaysAllowed"], true,
-        "htpasswd users should be exempt from the email rule"
+fn flags_reach_configuration() {
+    const OIDC: &str = "/authentication/oidc";
+    const PROXY: &str = "/authentication/oidc/oauth2Proxy";
+    for (flags, parent, field, expected) in [
+        (
+            "--whitelist-domain=.example.com,a.test",
+            OIDC,
+            "redirectHosts",
+            json!(["*.example.com", "example.com", "a.test"]),
+        ),
+        ("--allowed-group=staff", OIDC, "scopes", json!(["openid", "email", "profile", "groups"])),
+        ("--allowed-group=staff --scope=openid", OIDC, "scopes", json!(["openid"])),
+        (
+            "--prompt=login --approval-prompt=auto",
+            OIDC,
+            "authorizationParameters",
+            json!([{"name": "prompt", "value": "login"}]),
+        ),
+        ("--cookie-expire=720h", OIDC, "sessionLifetime", json!("720h")),
+        ("--cookie-expire=0", PROXY, "cookies/transient", json!(true)),
+        ("--cookie-samesite=strict", PROXY, "cookies/loginSameSite", json!("Strict")),
+        ("--cookie-domain=.a.test,b.test:80", PROXY, "cookies/domains", json!(["a.test"])),
+        (
+            "--skip-auth-route=get!=^/a",
+            PROXY,
+            "skipRoutes",
+            json!([{"method": "GET", "pattern": "^/a", "negate": true}]),
+        ),
+        ("--skip-auth-route=^/a=b", PROXY, "skipRoutes", json!([{"pattern": "^/a=b"}])),
+        ("--pass-host-header=false", "/sites/0", "host", json!("127.0.0.1:8080")),
+        ("--upstream-timeout=1h", "/timeouts", "idle", json!("1h")),
+        ("--http-address=:1 -http-address :2", "", "port", json!(2)),
+        ("--http-address=unix:///run/a.sock", "", "address", json!("unix:/run/a.sock")),
+    ] {
+        let listener = build_listener(&format!("{REQUIRED_FLAGS} {flags}"), &[], None).unwrap();
+        assert_eq!(listener.pointer(&format!("{parent}/{field}")), Some(&expected), "{flags}");
+    }
+}
+
+#[test]
+fn accepts_helm_chart_settings() {
+    let variables = [
+        ("OAUTH2_PROXY_CLIENT_ID", "a"),
+        ("OAUTH2_PROXY_CLIENT_SECRET", "b"),
+        ("OAUTH2_PROXY_COOKIE_SECRET", "0123456789abcdef"),
+        ("OAUTH2_PROXY_SERVICE_HOST", "10.96.0.7"),
+        ("OAUTH2_PROXY_SERVICE_PORT_METRICS", "44180"),
+        ("OAUTH2_PROXY_PORT", "tcp://10.96.0.7:80"),
+        ("OAUTH2_PROXY_USERS_PORT_80_TCP_ADDR", "10.96.0.8"),
+    ];
+    let flags = "--http-address=0.0.0.0:4180 --https-address=0.0.0.0:4443 --metrics-address=0.0.0.0:44180";
+    let file = "email_domains = [ \"*\" ]\nupstreams = [ \"file:///dev/null\" ]";
+    let arguments = parse(flags, &variables, Some(file)).unwrap();
+    assert!(build_config(&arguments, &SecretPaths::default()).is_ok());
+    assert_eq!(admin_address(&arguments).unwrap().to_string(), "0.0.0.0:44180");
+    assert_eq!(collect_warnings(&arguments), Vec::<String>::new());
+}
+
+#[test]
+fn ignored_setting_warns_once() {
+    let flags = format!(
+        "{REQUIRED_FLAGS} --flush-interval 1s --encode-state --redis-password=hunter2 --github-org=a"
     );
-    assert_eq!(authentication["oidc"]["redirectHosts"], json!(["*.example.com", "example.com", "a.test"]));
-    let groups =
-        build_listener(&format!("{REQUIRED_FLAGS} {flags} --allowed-group=staff"), &[], None).unwrap();
-    assert_eq!(
-        groups["authentication"]["basic"]["alwaysAllowed"],
-        Value::Null,
-        "htpasswd users should not be exempt from the group rule"
-    );
+    let variables = [("OAUTH2_PROXY_FLUSH_INTERVAL", "2s"), ("OAUTH2_PROXY_VERSION", "7")];
+    let file = "flush_interval = \"3s\"\nsession_store_type = \"cookie\"\ntls_cipher_suites = [\"a\", \"b\"]";
+    let warnings = collect_warnings(&parse(&flags, &variables, Some(file)).unwrap());
+    let names: Vec<_> = warnings.iter().filter_map(|warning| warning.split([' ', ':']).nth(1)).collect();
+    let expected = "--encode-state --flush-interval --redis-password --tls-cipher-suite OAUTH2_PROXY_VERSION --github-org";
+    assert_eq!(names.join(" "), expected);
+    assert!(!warnings.concat().contains("hunter2"));
+}
+
+#[test]
+fn no_flag_is_classified_twice() {
+    let command = TestCli::command();
+    let supported = command.get_arguments().filter_map(|arg| arg.get_long());
+    let mut names: Vec<_> = supported.chain(UnsupportedFlag::all().map(|flag| flag.name)).collect();
+    names.sort_unstable();
+    assert_eq!(names.windows(2).find(|pair| pair[0] == pair[1]), None);
 }
 
 #[test]
@@ -148,12 +215,13 @@ fn validation_errors_name_the_flag() {
             "--client-secret=b --htpasswd-file=/nowhere",
             "--htpasswd-file: /nowhere cannot be read",
         ),
-        ("--client-secret=b", "--client-secret=b --cookie-expire=1s", "--cookie-expire, --cookie-refresh: "),
+        ("--client-secret=b", "--client-secret=b --cookie-expire=1ms", "--cookie-expire, --cookie-refresh: "),
+        ("--client-secret=b", "--client-secret=b --api-route=(", "--api-route: "),
     ] {
         let flags = REQUIRED_FLAGS.replace(original, replacement);
         let program = TestCli::try_parse_from(["login"].into_iter().chain(flags.split_whitespace())).unwrap();
         let secrets = SecretFiles::from_args(&program.login).unwrap();
-        let error = super::build_config_document(&program.login, &secrets.paths(&program.login))
+        let error = super::build_config_document(&program.login, &secrets.paths, program.login.admin_address)
             .err()
             .unwrap()
             .to_string();
@@ -186,12 +254,15 @@ fn accepts_custom_cookie_names() {
 #[test]
 fn rejects_unsupported_or_invalid_settings() {
     for (flags, variables, file, expected) in [
-        ("", vec![("OAUTH2_PROXY_ALLOWED_ROLES", "admin")], None, "OAUTH2_PROXY_ALLOWED_ROLES"),
-        ("", vec![], Some("github_org = \"a\""), "OAUTH2_PROXY_GITHUB_ORG"),
+        ("", vec![("OAUTH2_PROXY_ALLOWED_GROUP", "admin")], None, "OAUTH2_PROXY_ALLOWED_GROUP"),
+        ("", vec![], Some("github_orgs = \"a\""), "no setting github_orgs"),
         ("", vec![], Some("a = "), "invalid TOML"),
-        ("--authenticated-emails-file=a", vec![], None, "--authenticated-emails-file"),
-        ("--skip-auth-route=GET!=/a", vec![], None, "the negated rule"),
-        ("--skip-auth-route=FETCH=/a", vec![], None, "not a supported method"),
+        ("", vec![], Some("oidc_public_key_files = [\"a\"]"), "use --oidc-jwks-url"),
+        ("--signature-key=sha1:a", vec![], None, "use --pass-authorization-header"),
+        ("--skip-auth-strip-headers=false", vec![], None, "could claim an identity"),
+        ("--skip-oidc-discovery", vec![], None, "--login-url: required"),
+        ("--provider=google --google-group=a", vec![], None, "--google-admin-email"),
+        ("--auth-request-response-mode=form_post", vec![], None, "use query"),
         ("--whitelist-domain=a:0", vec![], None, "--whitelist-domain"),
         ("--cookie-name=a;b", vec![], None, "--cookie-name"),
         ("--http-address=a", vec![], None, "--http-address"),
@@ -216,14 +287,11 @@ fn keeps_commas_within_list_items() {
         build_listener(REQUIRED_FLAGS, &[], Some(&string)),
         build_listener(REQUIRED_FLAGS, &[("OAUTH2_PROXY_ALLOWED_GROUPS", list)], None),
     ] {
-        assert_eq!(listener.unwrap()["authentication"]["allow"][0]["claims"][0]["values"], expected);
+        assert_eq!(proxy_settings(&listener.unwrap())["allowedGroups"], expected);
     }
     let flags = format!(r#"{REQUIRED_FLAGS} --allowed-group "a,b",c --allowed-group=d,"e,f""#);
     let listener = build_listener(&flags, &[], None).unwrap();
-    assert_eq!(
-        listener["authentication"]["allow"][0]["claims"][0]["values"],
-        json!(["a,b", "c", "d", "e,f"])
-    );
+    assert_eq!(proxy_settings(&listener)["allowedGroups"], json!(["a,b", "c", "d", "e,f"]));
 }
 
 #[test]
@@ -234,7 +302,7 @@ fn empty_route_makes_nothing_public() {
         ("--skip-auth-route=^/health$,", None, 1),
     ] {
         let listener = build_listener(&format!("{REQUIRED_FLAGS} {flag}"), &[], file).unwrap();
-        assert_eq!(listener["authentication"]["public"].as_array().map_or(0, Vec::len), rules, "{flag}");
+        assert_eq!(proxy_settings(&listener)["skipRoutes"].as_array().map_or(0, Vec::len), rules, "{flag}");
     }
 }
 
@@ -248,6 +316,6 @@ fn empty_array_leaves_setting_unset() {
 fn rejects_malformed_lists() {
     let error = build_listener(&format!("{REQUIRED_FLAGS} --allowed-group=\"a,b"), &[], None).unwrap_err();
     assert!(error.starts_with("--allowed-group: a quoted item"), "{error}");
-    let error = build_listener(REQUIRED_FLAGS, &[], Some(r#"provider_ca_files = ["a", "b"]"#)).unwrap_err();
-    assert!(error.contains("provider-ca-file supports only one value"), "{error}");
+    let error = build_listener(REQUIRED_FLAGS, &[], Some(r#"cookie_name = ["a", "b"]"#)).unwrap_err();
+    assert!(error.contains("cookie_name supports only one value"), "{error}");
 }

@@ -36,6 +36,14 @@ impl Claims {
         self
     }
 
+    /// Sets a top-level claim, or removes it if `value` is `None` or null.
+    pub(super) fn set(&mut self, claim: &str, value: Option<Value>) {
+        match value.filter(|value| !value.is_null()) {
+            Some(value) => self.0.insert(claim.to_owned(), value),
+            None => self.0.remove(claim),
+        };
+    }
+
     /// Returns `exp` in seconds since the Unix epoch.
     pub(super) fn expires_at(&self) -> u64 {
         let expires = self.0.get("exp");

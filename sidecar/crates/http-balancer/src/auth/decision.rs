@@ -65,6 +65,8 @@ pub(crate) enum AuthMethod {
     /// An OIDC session. Holds the new encrypted session if a refresh has replaced the one in the request's
     /// cookie.
     Session(Option<Rc<str>>),
+    /// A bearer token that an OIDC client accepted in place of a session.
+    OidcToken,
     Certificate,
     /// External authorization. Holds the settings of the service that allowed the request.
     External(Arc<ExternalAuth>),

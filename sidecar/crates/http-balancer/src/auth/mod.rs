@@ -32,6 +32,7 @@ pub use self::jwt::JwksRegistry;
 pub(super) use self::jwt::{DESCRIPTORS, TokenCache};
 pub use self::keys::ApiKeyFiles;
 pub use self::list::split_list;
+pub(super) use self::oidc::DESCRIPTORS as LOGIN_DESCRIPTORS;
 pub use self::oidc::{CreateOutcome, OidcClients, SharedStore, SharedValue};
 pub use self::passwords::PasswordFiles;
 use self::{
@@ -206,27 +207,23 @@ impl Authenticator {
         }
     }
 
+    /// Marks the request as public if the login settings exempt it from authentication.
+    pub(super) fn apply_exemptions<'a>(&self, context: AuthContext<'a>) -> AuthContext<'a> {
+        let is_public = context.is_public || self.oidc.as_ref().is_some_and(|oidc| oidc.is_exempt(&context));
+        AuthContext { is_public, ..context }
+    }
+
     /// Authenticates the request and applies the allow rules.
     pub(super) fn check(&self, context: &AuthContext<'_>, token_cache: &mut TokenCache) -> AuthCheck<'_> {
-        let request = context.request;
         if let Some(oidc) = &self.oidc
-            && let Some(endpoint) = oidc.match_endpoint(request)
+            && let Some(endpoint) = oidc::match_endpoint(oidc, context)
         {
-            return oidc.serve(endpoint, context, &self.rules).unwrap_or_else(|| {
-                match self.check_password(context) {
-                    Some(AuthCheck::Ready(AuthDecision::Allow(client))) => {
-                        oidc.serve_basic_auth_client(endpoint, context, &client)
-                    }
-                    Some(check) => check,
-                    None => oidc.serve_unauthenticated(endpoint, context),
-                }
+            return oidc::serve(oidc, endpoint, context, &self.rules, || {
+                self.find_password_user(oidc, context)
             });
         }
         match self.check_credentials(context, token_cache) {
-            Some(AuthCheck::Ready(AuthDecision::Allow(client))) => AuthCheck::allow(match &self.oidc {
-                Some(oidc) => oidc.add_auth_response_headers(client),
-                None => client,
-            }),
+            Some(allowed @ AuthCheck::Ready(AuthDecision::Allow(_))) => allowed,
             // Wait for the pending check even if the path needs no authentication, because it may identify
             // the client. It must not be abandoned and repeated later, because an issuer may accept a refresh
             // token only once.
@@ -238,12 +235,9 @@ impl Authenticator {
             Some(check) => check,
             None => match (&self.ext_authz, &self.oidc) {
                 (Some(service), _) => service.authorize(context),
-                (None, Some(oidc)) if OidcClient::is_navigation(context) => {
-                    oidc.start_login_for_request(context)
-                }
-                (None, Some(oidc)) => {
-                    AuthCheck::deny(self.unauthorized_rejection(oidc.session_error(context), ""))
-                }
+                (None, Some(oidc)) => oidc::challenge(oidc, context, || {
+                    self.unauthorized_rejection(oidc.session_error(context), "")
+                }),
                 (None, None) => AuthCheck::deny(self.unauthorized_rejection(None, "")),
             },
         }
@@ -256,6 +250,13 @@ impl Authenticator {
         token_cache: &mut TokenCache,
     ) -> Option<AuthCheck<'_>> {
         let request = context.request;
+        match self.oidc.as_ref().and_then(|oidc| Some((oidc, oidc.lookup_bearer(context)?))) {
+            Some((oidc, Ok(user))) => return Some(self.authorize_user(oidc, context, &user)),
+            // `jwt` may accept a token that the login's issuers do not.
+            Some((_, Err(AuthCheck::Ready(_)))) if self.jwt.is_some() => {}
+            Some((_, Err(check))) => return Some(check),
+            None => {}
+        }
         match self.jwt.as_ref().map(|jwt| (jwt, jwt.check(request, &self.rules, token_cache))) {
             None | Some((_, TokenOutcome::Missing)) => {}
             Some((_, TokenOutcome::Allowed(client))) => return Some(AuthCheck::allow(client)),
@@ -288,12 +289,21 @@ impl Authenticator {
         match self.oidc.as_ref().map(|oidc| (oidc, oidc.lookup_session(context))) {
             None | Some((_, SessionLookup::Unauthenticated(_))) => {}
             Some((_, SessionLookup::Refreshing(renewal))) => return Some(AuthCheck::Pending(renewal)),
-            Some((oidc, SessionLookup::Authenticated(user))) if user.is_allowed(&self.rules) => {
-                return Some(AuthCheck::allow(oidc.authorized_client(user)));
+            Some((oidc, SessionLookup::Authenticated(user))) => {
+                return Some(self.authorize_user(oidc, context, &user));
             }
-            Some(_) => return Some(AuthCheck::deny(Rejection::Forbidden { has_token: false })),
         }
         self.check_certificate(context)
+    }
+
+    fn authorize_user(
+        &self,
+        oidc: &OidcClient,
+        context: &AuthContext<'_>,
+        user: &SessionUser,
+    ) -> AuthCheck<'_> {
+        oidc.authorize(user, &self.rules)
+            .map_or_else(|| oidc::deny_user(oidc, context, user), AuthCheck::allow)
     }
 
     /// Checks the API key. Returns `None` if the request has none.
@@ -318,6 +328,38 @@ impl Authenticator {
 
     /// Checks Basic credentials. Returns `None` if the request has none.
     fn check_password(&self, context: &AuthContext<'_>) -> Option<AuthCheck<'_>> {
+        let Some(oidc) = self.oidc.as_ref().filter(|oidc| oidc.is_oauth2_proxy()) else {
+            return self.verify_password(context);
+        };
+        Some(match self.find_password_user(oidc, context)? {
+            Ok(user) => AuthCheck::allow(oidc.authorized_client(&user)),
+            Err(check) => check,
+        })
+    }
+
+    /// Like [`Self::verify_password`], but represents the client as a user of the login.
+    fn find_password_user(
+        &self,
+        oidc: &OidcClient,
+        context: &AuthContext<'_>,
+    ) -> Option<Result<SessionUser, AuthCheck<'_>>> {
+        match self.verify_password(context)? {
+            AuthCheck::Ready(AuthDecision::Allow(client)) => {
+                let user = oidc.password_user(client.name.as_deref().unwrap_or_default());
+                Some(user.ok_or_else(|| AuthCheck::deny(Rejection::Forbidden { has_token: false })))
+            }
+            // oauth2-proxy ignores a wrong password, which may be meant for the application.
+            AuthCheck::Ready(AuthDecision::Deny(Rejection::Unauthorized { .. }))
+                if oidc.is_oauth2_proxy() =>
+            {
+                None
+            }
+            check => Some(Err(check)),
+        }
+    }
+
+    /// Verifies Basic credentials and applies the allow rules. Returns `None` if the request has none.
+    fn verify_password(&self, context: &AuthContext<'_>) -> Option<AuthCheck<'_>> {
         let client = match self.passwords.as_ref()?.check(context)? {
             Ok(client) => client,
             Err(check) => return Some(check),
@@ -351,8 +393,8 @@ impl Authenticator {
             let scheme = if is_authorization_header(header) { "Bearer" } else { "ApiKey" };
             challenges.push(format!("{scheme} realm=\"sidecar\""));
         }
-        if self.oidc.is_some() {
-            accepted.push(oidc::CREDENTIAL_HINT.to_owned());
+        if let Some(oidc) = &self.oidc {
+            accepted.push(oidc.credential_hint());
             challenges.push(oidc::WWW_AUTHENTICATE_CHALLENGE.to_owned());
         }
         if self.passwords.is_some() {
@@ -394,15 +436,15 @@ impl PartialEq for AccessSnapshot {
 /// refreshed, because the client could not receive the new cookie.
 impl Authenticator {
     pub(super) fn snapshot(&self) -> AccessSnapshot {
-        let credentials: [Option<Arc<dyn Any>>; 4] = [
+        let credentials: [Option<Arc<dyn Any>>; 3] = [
             self.jwt.as_ref().and_then(|jwt| jwt.key_set()),
             self.api_keys.as_ref().map(|(file, _)| Arc::clone(&file.current()) as _),
             self.passwords.as_ref().map(|verifier| verifier.passwords() as _),
-            self.oidc.as_ref().map(|oidc| oidc.cookie_secrets()),
         ];
+        let logins = self.oidc.iter().flat_map(|oidc| oidc.snapshots());
         AccessSnapshot {
             settings: Arc::clone(&self.settings),
-            credential_snapshots: credentials.into_iter().flatten().collect(),
+            credential_snapshots: credentials.into_iter().flatten().chain(logins).collect(),
         }
     }
 
@@ -445,6 +487,7 @@ impl Authenticator {
             AuthMethod::Session(refreshed) => {
                 self.check_session(|oidc| oidc.authenticated_user(context, refreshed.as_ref()))
             }
+            AuthMethod::OidcToken => self.check_session(|oidc| oidc.authenticated_bearer(context)),
             AuthMethod::Certificate => self.check_certificate(context),
             AuthMethod::External(settings) => {
                 let service = self.ext_authz.as_ref()?;
@@ -461,8 +504,8 @@ impl Authenticator {
     fn reauthenticate(&self, context: &AuthContext<'_>) -> Option<AuthCheck<'_>> {
         let token =
             self.jwt.as_ref().map(|jwt| jwt.check(context.request, &self.rules, &mut TokenCache::default()));
-        token
-            .and_then(token_decision)
+        self.check_session(|oidc| oidc.lookup_bearer(context)?.ok())
+            .or_else(|| token.and_then(token_decision))
             .or_else(|| self.check_api_key(context))
             .or_else(|| self.check_password(context))
             .or_else(|| self.check_session(|oidc| oidc.user_from_cookie(context)))
@@ -473,14 +516,11 @@ impl Authenticator {
     /// Applies the allow rules to the user that `find_user` returns.
     fn check_session(
         &self,
-        find_user: impl FnOnce(&OidcClient) -> Option<SessionUser>,
+        find_user: impl FnOnce(&Arc<OidcClient>) -> Option<SessionUser>,
     ) -> Option<AuthCheck<'_>> {
         let oidc = self.oidc.as_ref()?;
-        let user = find_user(oidc)?;
-        Some(match user.is_allowed(&self.rules) {
-            true => AuthCheck::allow(oidc.authorized_client(user)),
-            false => AuthCheck::deny(Rejection::Forbidden { has_token: false }),
-        })
+        let client = oidc.authorize(&find_user(oidc)?, &self.rules);
+        Some(client.map_or(AuthCheck::deny(Rejection::Forbidden { has_token: false }), AuthCheck::allow))
     }
 }
 

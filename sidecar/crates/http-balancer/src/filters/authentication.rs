@@ -36,19 +36,20 @@ impl AuthorizedRequest<'_> {
     pub(crate) async fn reauthorize(self, filters: &Filters, method: Option<AuthMethod>) -> Reauthorization {
         let Self { request, peer, original_client: origin, from_trusted_proxy, was_authenticated: has_user } =
             self;
-        let is_public = filters.public_requests.as_ref().is_some_and(|is_public| is_public.matches(request));
-        // Reauthorize an authenticated user even on a path that needs no authentication, because the backend
-        // may grant that user more access than an anonymous client.
-        let authenticator = filters.authenticator.as_ref().filter(|_| !is_public || has_user);
-        let Some(authenticator) = authenticator else { return Reauthorization::Allowed(method) };
-        let auth_context = AuthContext {
+        let Some(authenticator) = &filters.authenticator else { return Reauthorization::Allowed(method) };
+        let auth_context = authenticator.apply_exemptions(AuthContext {
             request,
             peer,
             original_client: origin,
             from_trusted_proxy,
-            is_public,
+            is_public: filters.public_requests.as_ref().is_some_and(|public| public.matches(request)),
             has_awaited_pending_check: false,
-        };
+        });
+        // Reauthorize an authenticated user even on a path that needs no authentication, because the backend
+        // may grant that user more access than an anonymous client.
+        if auth_context.is_public && !has_user {
+            return Reauthorization::Allowed(method);
+        }
         match authenticator.reauthorize(&auth_context, method.as_ref()).await {
             None => Reauthorization::Revoked,
             method => Reauthorization::Allowed(method),
@@ -64,7 +65,7 @@ pub(super) fn on_request<'a>(filters: &'a Filters, context: &mut FilterContext<'
     let pending = context.pending_auth.take().and_then(|pending| pending.take());
     let check = pending.map_or_else(
         || {
-            let auth_context = AuthContext {
+            let auth_context = authenticator.apply_exemptions(AuthContext {
                 request: context.request,
                 peer: context.peer,
                 original_client: context.original_client,
@@ -74,7 +75,7 @@ pub(super) fn on_request<'a>(filters: &'a Filters, context: &mut FilterContext<'
                     .as_ref()
                     .is_some_and(|public| public.matches(context.request)),
                 has_awaited_pending_check: context.is_resumed_after_wait,
-            };
+            });
             authenticator.check(&auth_context, &mut context.state.token_cache.borrow_mut())
         },
         AuthCheck::Ready,

@@ -112,7 +112,7 @@ pub(super) fn write(
 }
 
 /// Escapes `text` for use as XML content. Characters that XML 1.0 forbids become U+FFFD.
-fn escape_xml(text: &str, out: &mut String) {
+pub(super) fn escape_xml(text: &str, out: &mut String) {
     for character in text.chars() {
         match character {
             '&' => out.push_str("&amp;"),

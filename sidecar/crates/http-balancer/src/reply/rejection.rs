@@ -57,6 +57,9 @@ pub(crate) enum Rejection {
     KeysUnavailable,
     #[error("authentication is unavailable: {0}")]
     AuthUnavailable(String),
+    /// A rejection with a body other than its message, such as an HTML page.
+    #[error("{rejection}")]
+    WithBody { rejection: Box<Self>, content_type: &'static str, body: String },
     #[error("the response is not cached, and the request specifies only-if-cached")]
     NotCached,
 }
@@ -135,6 +138,7 @@ impl Rejection {
             Self::InvalidRoute { .. } => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Unauthorized { .. } => StatusCode::UNAUTHORIZED,
             Self::Forbidden { .. } => StatusCode::FORBIDDEN,
+            Self::WithBody { rejection, .. } => rejection.status(),
         }
     }
 
@@ -154,6 +158,7 @@ impl Rejection {
             Self::NoRoute { .. } => RejectionCause::NoRoute,
             Self::InvalidRoute { .. } => RejectionCause::InvalidRoute,
             Self::AuthUnavailable(_) => RejectionCause::AuthUnavailable,
+            Self::WithBody { rejection, .. } => rejection.cause(),
         }
     }
 
@@ -165,6 +170,9 @@ impl Rejection {
     /// Builds the local reply. If `resource` (the request path) is set, the reply is the S3 error
     /// `BackendDown`.
     pub(crate) fn to_reply(&self, resource: Option<&[u8]>) -> LocalReply {
+        if let Self::WithBody { rejection, content_type, body } = self {
+            return LocalReply { content_type, body: body.clone(), ..rejection.to_reply(None) };
+        }
         let mut body = self.to_string();
         if let Some(resource) = resource {
             return LocalReply::backend_down(&body, &String::from_utf8_lossy(resource));

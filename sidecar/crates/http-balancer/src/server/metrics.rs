@@ -279,7 +279,7 @@ fn encode_load(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerMet
 
 /// Returns the descriptors of all HTTP metrics by group, including those of the endpoint that is compatible
 /// with MinIO sidekick.
-pub fn metric_groups() -> [MetricGroup; 4] {
+pub fn metric_groups() -> [MetricGroup; 5] {
     let backends =
         BACKEND_METRICS.iter().map(|backend| backend.metric).chain(descriptors::HEALTH.all_metrics());
     [
@@ -311,6 +311,7 @@ pub fn metric_groups() -> [MetricGroup; 4] {
                 .collect(),
         },
         MetricGroup { title: "Token verification keys", metrics: auth::DESCRIPTORS.to_vec() },
+        MetricGroup { title: "Login", metrics: auth::LOGIN_DESCRIPTORS.to_vec() },
         MetricGroup {
             title: "At `/.prometheus/metrics` of a listener that has sidekick's paths",
             metrics: sidekick_page::DESCRIPTORS.to_vec(),

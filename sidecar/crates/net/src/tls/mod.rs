@@ -46,6 +46,7 @@ use rustls::{CipherSuite, SupportedCipherSuite, crypto::CryptoProvider};
 pub use server::TlsServer;
 pub use store::DESCRIPTORS;
 pub use store::TlsStore;
+pub use trust::system_ca_bundle;
 pub use workload::{IdentityCertificate, IdentityCredentials, IdentityFiles, MutualTls, WorkloadIdentity};
 
 /// The crypto provider used by all TLS configurations.

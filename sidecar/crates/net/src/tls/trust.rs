@@ -33,6 +33,12 @@ pub(super) fn system_trust_store() -> Result<Arc<TrustStore>, Problem> {
     Ok(Arc::clone(&SYSTEM_TRUST_STORE))
 }
 
+/// Returns the system's CAs in PEM format, for building a bundle that also has other CAs.
+pub fn system_ca_bundle() -> String {
+    let certificates = rustls_native_certs::load_native_certs().certs;
+    certificates.iter().map(|der| ::pem::encode(&::pem::Pem::new("CERTIFICATE", der.to_vec()))).collect()
+}
+
 /// Verifies server certificates. In every mode, the handshake proves that the server has the key for its
 /// certificate.
 #[derive(Debug)]

@@ -137,6 +137,29 @@ impl JwtValidator {
         })
     }
 
+    /// Leaves the `iss` and `aud` claims for the caller to check.
+    pub(super) fn ignore_issuer_and_audience(mut self) -> Self {
+        for (_, validation) in &mut self.validations {
+            validation.iss = None;
+            validation.validate_aud = false;
+            validation.set_required_spec_claims(&["exp"]);
+        }
+        self
+    }
+
+    /// Verifies a token with the current key set, and returns its claims and that set. Returns `Err(None)` if
+    /// no key set is available.
+    pub(super) fn verify_now(&self, token: &[u8]) -> Result<(Claims, KeySetSnapshot), Option<TokenError>> {
+        let keys = self.source.current().ok_or(None)?;
+        let claims = self.normalize_and_verify(token, &keys).map_err(Some)?;
+        Ok((claims, KeySetSnapshot(Some(keys))))
+    }
+
+    /// Returns `true` if `snapshot` is still the current key set.
+    pub(super) fn uses_keys(&self, snapshot: &KeySetSnapshot) -> bool {
+        self.source.current().as_ref().map(Arc::as_ptr) == snapshot.0.as_ref().map(Arc::as_ptr)
+    }
+
     /// Rechecks a token that was verified when the request began. Returns `None` if the request's token does
     /// not have the digest `verified`.
     ///

@@ -6,6 +6,8 @@
 
 use std::fmt::Write as _;
 
+use crds::config::{LoginCookies, SameSite};
+
 use crate::message::RequestHead;
 
 /// Default name of the session cookie.
@@ -29,6 +31,25 @@ pub(super) struct CookieJar {
     pub(super) domain: Option<String>,
     /// Whether the browser uses HTTPS, either to the sidecar or to a proxy in front of it.
     pub(super) secure: bool,
+    pub(super) attributes: CookieAttributes,
+}
+
+/// The configurable attributes of the OIDC cookies. See [`LoginCookies`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct CookieAttributes {
+    path: Option<String>,
+    same_site: SameSite,
+    login_same_site: SameSite,
+    script_access: bool,
+    transient: bool,
+}
+
+impl CookieAttributes {
+    pub(super) fn new(settings: &LoginCookies) -> Self {
+        let LoginCookies { same_site, login_same_site, script_access, transient, .. } = *settings;
+        let path = settings.path.clone().filter(|path| path != "/");
+        Self { path, same_site, login_same_site, script_access, transient }
+    }
 }
 
 /// The session does not fit into cookies.
@@ -36,11 +57,17 @@ pub(super) struct CookieJar {
 pub(super) struct SessionTooLarge;
 
 impl CookieJar {
+    /// Creates a jar with the default attributes.
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(super) fn new(name: &str, domain: Option<String>, secure: bool) -> Self {
+        Self { name: name.to_owned(), domain, secure, attributes: CookieAttributes::default() }
+    }
+
     fn cookie_name_prefix(&self) -> &'static str {
-        match (self.secure, &self.domain) {
-            (false, _) => "",
-            (true, None) => SECURE_PREFIXES[0],
-            (true, Some(_)) => SECURE_PREFIXES[1],
+        match (self.secure, &self.domain, &self.attributes.path) {
+            (false, _, _) => "",
+            (true, None, None) => SECURE_PREFIXES[0],
+            (true, _, _) => SECURE_PREFIXES[1],
         }
     }
 
@@ -133,11 +160,22 @@ impl CookieJar {
 
     fn write_set_cookie(&self, name: &str, value: &str, max_age: u64, lines: &mut String) {
         let prefix = self.cookie_name_prefix();
+        let attributes = &self.attributes;
+        let is_attempt = name.get(self.name.len()..).is_some_and(|rest| rest.starts_with(CSRF_INFIX));
+        let path = attributes.path.as_deref().unwrap_or("/");
         // Writing to a String cannot fail.
-        let _ = write!(
-            lines,
-            "Set-Cookie: {prefix}{name}={value}; Path=/; Max-Age={max_age}; HttpOnly; SameSite=Lax"
-        );
+        let _ = write!(lines, "Set-Cookie: {prefix}{name}={value}; Path={path}");
+        if !attributes.transient || is_attempt || value.is_empty() {
+            let _ = write!(lines, "; Max-Age={max_age}");
+        }
+        if !attributes.script_access {
+            lines.push_str("; HttpOnly");
+        }
+        lines.push_str(match if is_attempt { attributes.login_same_site } else { attributes.same_site } {
+            SameSite::Lax => "; SameSite=Lax",
+            SameSite::Strict => "; SameSite=Strict",
+            SameSite::None => "; SameSite=None",
+        });
         if self.secure {
             lines.push_str("; Secure");
         }
@@ -206,7 +244,7 @@ mod tests {
 
     #[test]
     fn chunked_session_round_trips() {
-        let jar = CookieJar { name: DEFAULT_COOKIE_NAME.to_owned(), domain: None, secure: true };
+        let jar = CookieJar::new(DEFAULT_COOKIE_NAME, None, true);
         for length in [1, COOKIE_CHUNK_LEN, COOKIE_CHUNK_LEN + 1, MAX_COOKIE_CHUNKS * COOKIE_CHUNK_LEN] {
             let value: String = ('a'..='z').cycle().take(length).collect();
             let set = jar.set_session(&value, 60, 0).unwrap();
@@ -218,7 +256,7 @@ mod tests {
 
     #[test]
     fn shorter_session_deletes_leftover_chunks() {
-        let jar = CookieJar { name: DEFAULT_COOKIE_NAME.to_owned(), domain: None, secure: true };
+        let jar = CookieJar::new(DEFAULT_COOKIE_NAME, None, true);
         let long =
             request_with_cookies(&jar.set_session(&"a".repeat(2 * COOKIE_CHUNK_LEN + 1), 60, 0).unwrap());
         let lines = jar.set_session("b", 60, jar.chunk_count(&long)).unwrap();
@@ -242,10 +280,10 @@ mod tests {
                 "__Secure-_oauth2_proxy=1a; Path=/; Max-Age=1; HttpOnly; SameSite=Lax; Secure; Domain=example.com",
             ),
         ] {
-            let jar = CookieJar { name: DEFAULT_COOKIE_NAME.to_owned(), domain, secure };
+            let jar = CookieJar::new(DEFAULT_COOKIE_NAME, domain, secure);
             let lines = jar.set_session("a", 1, 0).unwrap();
             assert_eq!(lines, format!("Set-Cookie: {expected}\r\n"));
-            let other = CookieJar { name: DEFAULT_COOKIE_NAME.to_owned(), domain: None, secure: true };
+            let other = CookieJar::new(DEFAULT_COOKIE_NAME, None, true);
             assert_eq!(
                 (
                     jar.read_session(&request_with_cookies(&lines)),
@@ -257,12 +295,28 @@ mod tests {
     }
 
     #[test]
+    fn writes_configured_attributes() {
+        let settings = LoginCookies {
+            path: Some("/app".to_owned()),
+            same_site: SameSite::None,
+            script_access: true,
+            transient: true,
+            ..LoginCookies::default()
+        };
+        let jar =
+            CookieJar { attributes: CookieAttributes::new(&settings), ..CookieJar::new("a", None, true) };
+        let mut lines = jar.set_session("b", 60, 0).unwrap();
+        jar.set_attempt("x", "c", 60, &mut lines);
+        assert_eq!(
+            lines,
+            "Set-Cookie: __Secure-a=1b; Path=/app; SameSite=None; Secure\r\n\
+             Set-Cookie: __Secure-a_csrf_x=c; Path=/app; Max-Age=60; SameSite=Lax; Secure\r\n"
+        );
+    }
+
+    #[test]
     fn differently_named_jars_are_independent() {
-        let [one, other] = ["one", "other"].map(|name: &str| CookieJar {
-            name: name.to_owned(),
-            domain: None,
-            secure: true,
-        });
+        let [one, other] = ["one", "other"].map(|name: &str| CookieJar::new(name, None, true));
         let mut lines = one.set_session(&"a".repeat(COOKIE_CHUNK_LEN + 1), 60, 0).unwrap();
         one.set_attempt("x", "b", 60, &mut lines);
         assert!(lines.starts_with("Set-Cookie: __Host-one=2a") && lines.contains(" __Host-one_csrf_x=b;"));

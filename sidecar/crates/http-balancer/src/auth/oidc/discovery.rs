@@ -1,59 +1,49 @@
-//! OpenID Connect Discovery: fetches an issuer's endpoints and the location of its signing keys.
+//! Determines an issuer's endpoints from the settings and from OpenID Connect Discovery.
 
-use bytes::Bytes;
 use crds::{
-    config::{Jwks, JwksFile, Jwt, Oidc},
-    units::{Duration, HttpUrl},
+    config::{Oidc, OidcEndpoints, ProviderKind},
+    units::HttpUrl,
 };
-use http::{HeaderMap, HeaderValue, Method, header};
 use serde::Deserialize;
-use sidecar_net::remote::{RemoteEndpoint, RequestSpec};
+use sidecar_net::remote::RemoteEndpoint;
+use tokio::sync::OnceCell;
 
-use crate::auth::jwt::{JwksRegistry, JwtValidator};
+use super::{
+    api::ApiClient,
+    error_response::{IssuerError, issuer_failure},
+    verifier::signature_validator,
+};
+use crate::auth::jwt::JwtValidator;
 
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
-/// Allowed clock skew between the issuer and the sidecar.
-pub(super) const CLOCK_SKEW_LEEWAY_SECS: u64 = 60;
-
-/// Timeout for one request to the issuer.
-pub(super) const ISSUER_REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-pub(super) const MAX_RESPONSE_BYTES: usize = 256 << 10;
-
-/// The discovered endpoints and capabilities of an issuer.
+/// The endpoints and capabilities of an issuer.
 #[derive(Debug)]
 pub(super) struct IssuerEndpoints {
-    /// The audience that `verifier` expects.
-    pub(super) client_id: String,
-    pub(super) authorization: HttpUrl,
+    /// A URL, or a path on the application's host.
+    pub(super) authorization: String,
     pub(super) end_session: Option<HttpUrl>,
-    pub(super) token: RemoteEndpoint,
-    pub(super) user_info: Option<RemoteEndpoint>,
+    pub(super) token: HttpUrl,
+    pub(super) user_info: Option<HttpUrl>,
     /// Whether the client secret is sent in the form body, because the issuer does not support
     /// `client_secret_basic`.
     pub(super) use_client_secret_post: bool,
     /// Whether the issuer includes `iss` in authorization responses (RFC 9207).
     pub(super) sends_iss_parameter: bool,
-    pub(super) verifier: JwtValidator,
+    /// `None` if the provider is configured without a key set.
+    pub(super) verifier: Option<JwtValidator>,
+    /// Whether `end_session` rejects a request without `id_token_hint`. Set by the first such sign-out.
+    pub(super) requires_logout_hint: OnceCell<bool>,
+    /// Keeps the TLS configuration loaded between requests.
+    _token_client: RemoteEndpoint,
 }
 
-/// Why the issuer did not authenticate a user. Messages never contain secrets.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum IssuerError {
-    /// The issuer is unreachable, or its response is unusable.
-    #[error("{0}")]
-    Failed(String),
-    /// The issuer rejected the grant.
-    #[error("rejected by the issuer: {0}")]
-    Rejected(String),
-}
-
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct ProviderMetadata {
     issuer: String,
-    authorization_endpoint: HttpUrl,
-    token_endpoint: HttpUrl,
-    jwks_uri: HttpUrl,
+    authorization_endpoint: Option<HttpUrl>,
+    token_endpoint: Option<HttpUrl>,
+    jwks_uri: Option<HttpUrl>,
     userinfo_endpoint: Option<HttpUrl>,
     end_session_endpoint: Option<HttpUrl>,
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
@@ -62,93 +52,106 @@ struct ProviderMetadata {
 }
 
 impl ProviderMetadata {
-    /// Returns the reason if this metadata cannot be trusted for `issuer`.
-    fn validation_error(&self, issuer: &HttpUrl) -> Option<String> {
-        if self.issuer != issuer.as_str() {
-            return Some(format!(
+    /// Fetches the discovery document of `issuer`.
+    async fn fetch(api: &ApiClient, issuer: &HttpUrl) -> Result<Self, String> {
+        let url = format!("{}{DISCOVERY_PATH}", issuer.without_query().trim_end_matches('/'));
+        let response = api.get(&url).await.map_err(|error| error.to_string())?;
+        if !response.status().is_success() {
+            return Err(format!("{url}: the server returned {}; check the URL", response.status()));
+        }
+        serde_json::from_slice(response.body())
+            .map_err(|error| format!("{url} is not an OpenID configuration ({error}); check the issuer URL"))
+    }
+
+    fn check_issuer(&self, issuer: &HttpUrl) -> Result<(), String> {
+        match self.issuer == issuer.as_str() {
+            true => Ok(()),
+            false => Err(format!(
                 "its discovery document names the issuer {}; set issuer to that value",
                 self.issuer
-            ));
+            )),
         }
-        let mut endpoints = [&self.token_endpoint, &self.jwks_uri].into_iter().chain(&self.userinfo_endpoint);
-        let has_plaintext_endpoint = issuer.is_secure() && endpoints.any(|url| !url.is_secure());
-        has_plaintext_endpoint
-            .then(|| "secrets would be sent in plaintext; its endpoints must use https".to_owned())
+    }
+
+    /// Rejects plain HTTP endpoints of an HTTPS issuer, unless `overrides` replaces them.
+    fn check_schemes(&self, issuer: &HttpUrl, overrides: &OidcEndpoints) -> Result<(), String> {
+        let has_plaintext_endpoint = [
+            (&self.token_endpoint, &overrides.token),
+            (&self.jwks_uri, &overrides.jwks),
+            (&self.userinfo_endpoint, &overrides.user_info),
+        ]
+        .iter()
+        .any(|(url, replacement)| replacement.is_none() && url.as_ref().is_some_and(|url| !url.is_secure()));
+        match issuer.is_secure() && has_plaintext_endpoint {
+            true => Err("secrets would be sent in plaintext; its endpoints must use https".to_owned()),
+            false => Ok(()),
+        }
     }
 }
 
-/// Fetches and validates the issuer's discovery document.
-pub(super) async fn discover(
-    settings: &Oidc,
-    key_sets: &JwksRegistry,
-    client_id: &str,
-) -> Result<IssuerEndpoints, IssuerError> {
-    let issuer = settings.issuer.as_str();
-    let discovery_error = |reason: String| {
-        IssuerError::Failed(format!(
-            "discovery failed for issuer {}: {reason}",
-            settings.issuer.without_query()
-        ))
-    };
-    let url: HttpUrl = format!("{}{DISCOVERY_PATH}", issuer.trim_end_matches('/'))
-        .parse()
-        .map_err(|_| discovery_error(format!("cannot append {DISCOVERY_PATH} to its URL")))?;
-    let remote = |url: HttpUrl| {
-        let remote = key_sets.http_client(url, settings.tls.as_ref()).map(RemoteEndpoint::with_proxy);
-        remote.map_err(|problem| discovery_error(problem.to_string()))
-    };
-    let spec = RequestSpec {
-        method: Method::GET,
-        headers: HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json"))]),
-        body: Bytes::new(),
-        timeout: ISSUER_REQUEST_TIMEOUT,
-        max_response_bytes: MAX_RESPONSE_BYTES,
-    };
-    let discovery_client = remote(url)?;
-    let url = discovery_client.url();
-    let body =
-        discovery_client.fetch(spec).await.map_err(|error| discovery_error(format!("{url}: {error}")))?;
-    let document: ProviderMetadata = serde_json::from_slice(&body).map_err(|error| {
-        discovery_error(format!("{url} is not an OpenID configuration ({error}); check the issuer URL"))
-    })?;
-    if let Some(invalid) = document.validation_error(&settings.issuer) {
-        return Err(discovery_error(invalid));
+/// Returns the issuer's endpoints. Fetches the discovery document unless the settings name all that are
+/// required.
+pub(super) async fn discover(settings: &Oidc, api: &ApiClient) -> Result<IssuerEndpoints, IssuerError> {
+    let OidcEndpoints { authorization, token, jwks, user_info, end_session } = settings.endpoints.clone();
+    let provider = settings.provider();
+    let authorization =
+        authorization.map(|url| url.as_str().to_owned()).or(provider.authorization_path.clone());
+    let needs_keys = provider.kind.issues_id_tokens() && provider.kind != ProviderKind::Google;
+    let failure = |reason: String| discovery_failure(&settings.issuer, &reason);
+    let mut document = ProviderMetadata::default();
+    let uses_discovery = authorization.is_none() || token.is_none() || needs_keys && jwks.is_none();
+    if uses_discovery {
+        document = ProviderMetadata::fetch(api, &settings.issuer).await.map_err(failure)?;
+        if !provider.skip_issuer_check {
+            document.check_issuer(&settings.issuer).map_err(failure)?;
+        }
+        document.check_schemes(&settings.issuer, &settings.endpoints).map_err(failure)?;
     }
-    let supports = |method: &str| {
-        let methods = document.token_endpoint_auth_methods_supported.as_ref();
-        methods.is_none_or(|methods| methods.iter().any(|supported| supported == method))
-    };
-    let jwt = id_token_settings(settings, document.jwks_uri.clone(), client_id);
+    let missing =
+        |field: &str| failure(format!("its discovery document has no {field}; check the issuer URL"));
+    let authorization = authorization.or(document.authorization_endpoint.map(|url| url.as_str().to_owned()));
+    let token = token.or(document.token_endpoint).ok_or_else(|| missing("token_endpoint"))?;
+    let jwks = jwks.or(document.jwks_uri);
+    if uses_discovery && jwks.is_none() {
+        return Err(missing("jwks_uri"));
+    }
+    let methods = document.token_endpoint_auth_methods_supported;
+    let supports_basic =
+        methods.is_none_or(|methods| methods.iter().any(|method| method == "client_secret_basic"));
+    let expects_basic = provider.kind.has_discovery() && provider.kind != ProviderKind::Azure;
     Ok(IssuerEndpoints {
-        client_id: client_id.to_owned(),
-        use_client_secret_post: !supports("client_secret_basic"),
+        authorization: authorization.ok_or_else(|| missing("authorization_endpoint"))?,
+        end_session: end_session.or(document.end_session_endpoint),
+        _token_client: api.endpoint(token.as_str())?,
+        token,
+        user_info: user_info.or(document.userinfo_endpoint),
+        use_client_secret_post: !(supports_basic && expects_basic),
         sends_iss_parameter: document.authorization_response_iss_parameter_supported,
-        authorization: document.authorization_endpoint,
-        end_session: document.end_session_endpoint,
-        token: remote(document.token_endpoint)?,
-        user_info: document.userinfo_endpoint.map(remote).transpose()?,
-        verifier: JwtValidator::new(&jwt, key_sets)
-            .map_err(|problem| discovery_error(problem.to_string()))?,
+        verifier: jwks.map(|url| signature_validator(settings, url, api.key_sets())).transpose()?,
+        requires_logout_hint: OnceCell::new(),
     })
 }
 
-/// Builds the validation settings for the issuer's ID tokens.
-fn id_token_settings(settings: &Oidc, jwks_url: HttpUrl, client_id: &str) -> Jwt {
-    Jwt {
-        issuer: settings.issuer.as_str().to_owned(),
-        audiences: vec![client_id.to_owned()],
-        jwks: Jwks {
-            source: JwksFile { file: None },
-            url: Some(jwks_url),
-            tls: settings.tls.clone(),
-            refresh: Duration::from_secs(300),
-        },
-        algorithms: Vec::new(),
-        leeway: Duration::from_secs(CLOCK_SKEW_LEEWAY_SECS),
-        header: String::new(),
-        forward: false,
-        claim_headers: Vec::new(),
+/// Locates the key set of an additional issuer of bearer tokens. Falls back to a well-known path if the
+/// issuer has no discovery document.
+pub(super) async fn discover_key_set(api: &ApiClient, issuer: &HttpUrl) -> Result<HttpUrl, IssuerError> {
+    let failure = |reason: String| discovery_failure(issuer, &reason);
+    match ProviderMetadata::fetch(api, issuer).await {
+        Ok(document) => {
+            document.check_issuer(issuer).map_err(failure)?;
+            document.check_schemes(issuer, &OidcEndpoints::default()).map_err(failure)?;
+            document.jwks_uri.ok_or_else(|| failure("its discovery document has no jwks_uri".to_owned()))
+        }
+        Err(reason) => {
+            let url = format!("{}/.well-known/jwks.json", issuer.without_query().trim_end_matches('/'));
+            let exists = api.get_json(&url).await.is_ok_and(|body| body["keys"].is_array());
+            url.parse().ok().filter(|_| exists).ok_or_else(|| failure(reason))
+        }
     }
+}
+
+fn discovery_failure(issuer: &HttpUrl, reason: &str) -> IssuerError {
+    issuer_failure(format!("discovery failed for issuer {}: {reason}", issuer.without_query()))
 }
 
 #[cfg(test)]
@@ -170,7 +173,7 @@ mod tests {
             });
             let document: ProviderMetadata = serde_json::from_value(document).unwrap();
             assert_eq!(
-                document.validation_error(&"https://a".parse().unwrap()).is_none(),
+                document.check_schemes(&"https://a".parse().unwrap(), &OidcEndpoints::default()).is_ok(),
                 is_valid,
                 "{plain:?}"
             );

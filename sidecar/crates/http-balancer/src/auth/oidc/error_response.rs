@@ -4,7 +4,20 @@
 use http::StatusCode;
 use serde::Deserialize;
 
-use super::discovery::IssuerError;
+/// Why the issuer did not authenticate a user. Messages never contain secrets.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum IssuerError {
+    /// The issuer is unreachable, or its response is unusable.
+    #[error("{0}")]
+    Failed(String),
+    /// The issuer rejected the grant.
+    #[error("rejected by the issuer: {0}")]
+    Rejected(String),
+}
+
+pub(super) fn issuer_failure(reason: impl Into<String>) -> IssuerError {
+    IssuerError::Failed(reason.into())
+}
 
 /// The grant presented to the token endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,14 +38,21 @@ pub(super) struct TokenErrorResponse {
 }
 
 impl TokenErrorResponse {
-    /// Returns `None` unless this is a 4xx response with an OAuth error body.
+    /// Returns `None` unless the response has an OAuth error body and is a 4xx, or a 200 as GitHub sends.
     pub(super) fn parse(status: StatusCode, body: &[u8]) -> Option<Self> {
-        let response = status.is_client_error().then(|| serde_json::from_slice(body).ok()).flatten();
-        response.map(|response| Self { status, ..response })
+        let may_be_error = status.is_client_error() || status == StatusCode::OK;
+        let response: Self = may_be_error.then(|| serde_json::from_slice(body).ok()).flatten()?;
+        (!response.error.is_empty()).then_some(Self { status, ..response })
+    }
+
+    /// Returns `true` if the issuer did not accept the client's credentials.
+    pub(super) fn is_client_rejection(&self) -> bool {
+        matches!(&*self.error, "invalid_client" | "unauthorized_client" | "incorrect_client_credentials")
     }
 
     /// Classifies this error. `url` is the token endpoint's URL.
     pub(super) fn into_issuer_error(self, url: &str, grant: GrantType) -> IssuerError {
+        let is_client_rejection = self.is_client_rejection();
         let Self { status, error, error_description } = self;
         let text = format!("{error} {error_description}");
         let text = text.trim_end();
@@ -42,7 +62,7 @@ impl TokenErrorResponse {
             "temporarily_unavailable" | "server_error" | "slow_down" => {
                 format!("{url} is temporarily unavailable ({text}); try again later")
             }
-            "invalid_client" | "unauthorized_client" => {
+            _ if is_client_rejection => {
                 format!(
                     "{url} rejected the client credentials ({error}); correct client-id and client-secret"
                 )

@@ -7,10 +7,10 @@ use std::sync::LazyLock;
 use sidecar_net::watched_file::FileContent;
 
 use super::{
-    CallbackParams,
     attempt::LoginAttempt,
     cipher::{CookieCipher, KeyContext},
     cookies::{CookieJar, DEFAULT_COOKIE_NAME, strip_oidc_cookies},
+    login::CallbackParams,
     redirect::sanitize_target,
     session::Session,
 };
@@ -30,7 +30,7 @@ pub fn login_cookies(bytes: &[u8]) {
     }
     let key_context = KeyContext::new("session", "https://issuer.test", "app");
     for secure in [false, true] {
-        let jar = CookieJar { name: DEFAULT_COOKIE_NAME.to_owned(), domain: None, secure };
+        let jar = CookieJar::new(DEFAULT_COOKIE_NAME, None, secure);
         assert!(
             jar.read_session(&request).is_none_or(|value| CIPHER.decrypt(&key_context, &value).is_none())
         );
@@ -57,7 +57,7 @@ pub fn login_session(bytes: &[u8]) {
         assert_eq!(Session::parse(&serde_json::to_vec(&session).unwrap()), Some(session));
     }
     if let Ok(attempt) = serde_json::from_slice::<LoginAttempt>(bytes) {
-        assert!(!attempt.accepts_callback("", attempt.begun) || attempt.state.is_empty());
+        assert!(!attempt.accepts_callback("", attempt.begun, 0) || attempt.state.is_empty());
     }
 }
 

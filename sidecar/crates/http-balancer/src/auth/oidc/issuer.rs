@@ -1,29 +1,26 @@
-//! Client for the issuer's token and UserInfo endpoints. Exchanges an authorization code or refresh token for
-//! the user's claims. Runs on the control runtime, so it does not hold up other requests.
+//! Client for the issuer. Exchanges an authorization code or refresh token for the user's claims. Runs on the
+//! control runtime, so it does not hold up other requests.
 
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
-use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
-use bytes::Bytes;
-use crds::config::Oidc;
-use form_urlencoded::{Serializer, byte_serialize};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use serde::Deserialize;
-use serde_json::{Map, Value};
-use sidecar_net::remote::RequestSpec;
+use crds::config::{CodeChallengeMethod, Oidc, ProviderKind};
+use http::StatusCode;
+use sidecar_net::problem::Problem;
 use tokio::{
     sync::{Mutex, Semaphore, SemaphorePermit},
     time::{Instant, timeout},
 };
 
 use super::{
-    discovery::{
-        CLOCK_SKEW_LEEWAY_SECS, ISSUER_REQUEST_TIMEOUT, IssuerEndpoints, IssuerError, MAX_RESPONSE_BYTES,
-        discover,
-    },
-    error_response::{GrantType, TokenErrorResponse},
+    api::{ApiClient, ISSUER_REQUEST_TIMEOUT},
+    discovery::{IssuerEndpoints, discover},
+    error_response::{GrantType, IssuerError, issuer_failure},
+    identity::{IssuedIdentity, TokenResponse, apply_claim_mapping, checks_email_verified},
+    providers::Provider,
     secrets::ClientCredentials,
+    token::TokenRequest,
+    verifier::{CLOCK_SKEW_LEEWAY_SECS, check_audience, check_issuer, decode_unverified},
 };
 use crate::auth::{
     claims::Claims,
@@ -33,7 +30,9 @@ use crate::auth::{
 /// How long discovered endpoints are cached.
 const DISCOVERY_TTL: Duration = Duration::from_secs(3600);
 /// How long a failed discovery is cached, so that it is not retried on every login.
-const DISCOVERY_RETRY_DELAY: Duration = Duration::from_secs(2);
+pub(super) const DISCOVERY_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Interval at which a failed discovery is retried even if no one logs in.
+const BACKGROUND_DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum number of concurrent authorization code exchanges. Token refreshes have a separate limit of the
 /// same size.
@@ -45,17 +44,22 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct IssuerClient {
     settings: Oidc,
-    key_sets: JwksRegistry,
+    api: ApiClient,
+    provider: Provider,
+    /// The claims that sessions store. UserInfo is called only if the ID token lacks one.
+    session_claims: Vec<String>,
+    /// The claims that access depends on. A login survives a UserInfo failure if it has all of them.
+    access_claims: Vec<String>,
     endpoints: ArcSwapOption<IssuerEndpoints>,
     /// Locked while discovery is running.
-    last_discovery: Mutex<Option<DiscoveryRecord>>,
+    discovery_lock: Mutex<()>,
+    last_discovery: ArcSwapOption<DiscoveryRecord>,
     login_permits: Semaphore,
     refresh_permits: Semaphore,
 }
 
 struct DiscoveryRecord {
     finished_at: Instant,
-    client_id: String,
     error: Option<IssuerError>,
 }
 
@@ -67,68 +71,73 @@ pub(super) struct CodeExchange {
     pub(super) nonce: String,
 }
 
-/// The claims and tokens that the issuer returned for a user.
-#[derive(Debug)]
-pub(super) struct IssuedIdentity {
-    /// Claims from the ID token. Many issuers omit the ID token on refresh.
-    pub(super) id_token_claims: Option<Claims>,
-    /// Claims from the UserInfo endpoint, if it exists and returned any.
-    pub(super) user_info: Option<Claims>,
-    pub(super) tokens: TokenResponse,
-    /// Whether claims may be missing, because the ID token could not be verified or UserInfo could not be
-    /// fetched.
-    pub(super) has_incomplete_claims: bool,
-}
-
-#[derive(Debug, Deserialize)]
-pub(super) struct TokenResponse {
-    pub(super) id_token: Option<String>,
-    pub(super) access_token: Option<String>,
-    pub(super) refresh_token: Option<String>,
-}
-
 impl IssuerClient {
-    pub(super) fn new(settings: Oidc, key_sets: JwksRegistry) -> Self {
-        Self {
-            settings,
-            key_sets,
+    pub(super) fn new(
+        settings: &Oidc,
+        key_sets: &JwksRegistry,
+        session_claims: Vec<String>,
+        access_claims: Vec<String>,
+    ) -> Result<Self, Problem> {
+        // Report invalid TLS settings now instead of at the first login.
+        key_sets.http_client(settings.issuer.clone(), settings.tls.as_ref())?;
+        let api = ApiClient::new(key_sets.clone(), settings.tls.clone());
+        Ok(Self {
+            settings: settings.clone(),
+            provider: Provider::new(settings.provider(), api.clone())?,
+            api,
+            session_claims,
+            access_claims,
             endpoints: ArcSwapOption::empty(),
-            last_discovery: Mutex::default(),
+            discovery_lock: Mutex::default(),
+            last_discovery: ArcSwapOption::empty(),
             login_permits: Semaphore::new(MAX_CONCURRENT_EXCHANGES),
             refresh_permits: Semaphore::new(MAX_CONCURRENT_EXCHANGES),
-        }
+        })
     }
 
-    /// Returns the cached endpoints, if they were discovered for `client_id`.
-    pub(super) fn cached_endpoints(&self, client_id: &str) -> Option<Arc<IssuerEndpoints>> {
-        self.endpoints.load_full().filter(|endpoints| endpoints.client_id == client_id)
+    pub(super) fn api(&self) -> &ApiClient {
+        &self.api
+    }
+
+    pub(super) fn provider(&self) -> &Provider {
+        &self.provider
+    }
+
+    pub(super) fn cached_endpoints(&self) -> Option<Arc<IssuerEndpoints>> {
+        self.endpoints.load_full()
     }
 
     /// Returns the endpoints, running discovery unless the last result is still fresh. Keeps the previous
     /// endpoints if discovery fails.
-    pub(super) async fn resolve_endpoints(
-        &self,
-        client_id: &str,
-    ) -> Result<Arc<IssuerEndpoints>, IssuerError> {
-        let mut last_discovery = self.last_discovery.lock().await;
-        let last = last_discovery.as_ref().filter(|last| last.client_id == client_id);
-        let is_stale = |last: &DiscoveryRecord| {
+    pub(super) async fn resolve_endpoints(&self) -> Result<Arc<IssuerEndpoints>, IssuerError> {
+        let _guard = self.discovery_lock.lock().await;
+        let is_stale = |last: Arc<DiscoveryRecord>| {
             last.finished_at.elapsed()
                 >= if last.error.is_some() { DISCOVERY_RETRY_DELAY } else { DISCOVERY_TTL }
         };
-        if last.is_none_or(is_stale) {
-            let result = discover(&self.settings, &self.key_sets, client_id).await;
+        if self.last_discovery.load_full().is_none_or(is_stale) {
+            let result = discover(&self.settings, &self.api).await;
             let error = result.map(|endpoints| self.endpoints.store(Some(Arc::new(endpoints)))).err();
-            if let Some(error) = &error {
+            if let Some(error) = error.as_ref().filter(|_| error != self.discovery_error()) {
                 tracing::warn!(%error, "OIDC discovery failed; logins may fail");
             }
-            *last_discovery =
-                Some(DiscoveryRecord { finished_at: Instant::now(), client_id: client_id.to_owned(), error });
+            self.last_discovery.store(Some(Arc::new(DiscoveryRecord { finished_at: Instant::now(), error })));
         }
-        let error = last_discovery.as_ref().and_then(|last| last.error.clone());
-        let missing =
-            || error.unwrap_or_else(|| issuer_failure("the issuer's endpoints have not been discovered"));
-        self.cached_endpoints(client_id).ok_or_else(missing)
+        let missing = || issuer_failure("the issuer's endpoints have not been discovered");
+        self.cached_endpoints().ok_or_else(|| self.discovery_error().unwrap_or_else(missing))
+    }
+
+    /// Returns the error of the last discovery, if it failed.
+    pub(super) fn discovery_error(&self) -> Option<IssuerError> {
+        self.last_discovery.load_full()?.error.clone()
+    }
+
+    /// Returns `true` if discovery failed a while ago and is not running now.
+    pub(super) fn is_discovery_retry_due(&self) -> bool {
+        let is_due = |last: Arc<DiscoveryRecord>| {
+            last.error.is_some() && last.finished_at.elapsed() >= BACKGROUND_DISCOVERY_INTERVAL
+        };
+        self.last_discovery.load_full().is_some_and(is_due) && self.discovery_lock.try_lock().is_ok()
     }
 
     /// Exchanges an authorization code for the user's claims and tokens.
@@ -138,34 +147,59 @@ impl IssuerClient {
         exchange: CodeExchange,
     ) -> Result<IssuedIdentity, IssuerError> {
         let _permit = acquire_permit(&self.login_permits).await?;
-        let endpoints = self.resolve_endpoints(&client.id).await?;
-        let form = [
+        let endpoints = &*self.resolve_endpoints().await?;
+        let provider = self.settings.provider();
+        let mut form = vec![
             ("grant_type", "authorization_code"),
             ("code", &*exchange.code),
-            ("redirect_uri", &exchange.redirect_url),
-            ("code_verifier", &exchange.verifier),
+            ("redirect_uri", &*exchange.redirect_url),
         ];
-        let (tokens, issuer_time) = request_tokens(
-            &endpoints,
-            build_token_request(&endpoints, client, &form, ISSUER_REQUEST_TIMEOUT),
-            GrantType::AuthorizationCode,
-        )
-        .await?;
-        let Some(token) = &tokens.id_token else {
-            return Err(issuer_failure("the issuer returned no ID token; check scopes"));
-        };
-        let claims = verify_id_token(&endpoints, token, issuer_time).await?;
-        if claims.get_str("nonce") != Some(&exchange.nonce) {
-            return Err(issuer_failure("the ID token's nonce does not match this login"));
+        if provider.code_challenge != CodeChallengeMethod::Disabled {
+            form.push(("code_verifier", &exchange.verifier));
         }
-        let Some(subject) = claims.subject() else {
-            return Err(issuer_failure("the ID token has no sub claim"));
-        };
-        let user_info = fetch_user_info(&endpoints, tokens.access_token.as_deref(), subject).await?;
-        Ok(IssuedIdentity { id_token_claims: Some(claims), user_info, tokens, has_incomplete_claims: false })
+        form.extend(self.provider.resource(endpoints).map(|resource| ("resource", resource)));
+        let grant = GrantType::AuthorizationCode;
+        let request = TokenRequest { settings: &self.settings, endpoints, client, grant, form: &form };
+        let (tokens, issuer_time) = request.send(&self.api).await?;
+        let mut user = IssuedIdentity { tokens, ..IssuedIdentity::default() };
+        let mut user_info_error = None;
+        if provider.kind.issues_id_tokens() {
+            let missing = || issuer_failure("the issuer returned no ID token; check scopes");
+            let token = user.tokens.id_token.as_deref().ok_or_else(missing)?;
+            let claims = self.verify_id_token(endpoints, &client.id, token, issuer_time).await?;
+            match claims.get_str("nonce").filter(|nonce| !nonce.is_empty()) {
+                Some(nonce) if nonce == exchange.nonce => {}
+                None if provider.optional_nonce => {}
+                _ => return Err(issuer_failure("the ID token's nonce does not match this login")),
+            }
+            let subject = claims.subject().map(str::to_owned);
+            let subject = subject.ok_or_else(|| issuer_failure("the ID token has no sub claim"))?;
+            user.id_token_claims = Some(claims);
+            user_info_error = self.add_user_info(endpoints, &mut user).await.err();
+            check_user_info_subject(&user, &subject)?;
+        }
+        if let Err(error) = self.provider.complete_identity(endpoints, &mut user).await {
+            return Err(user_info_error.unwrap_or(error));
+        }
+        if let Some(error) = user_info_error {
+            if self.lacks_access_claim(&user) {
+                return Err(error);
+            }
+            tracing::warn!(%error, "failed to fetch UserInfo; logging in with the claims of the ID token");
+            user.has_incomplete_claims = true;
+        }
+        if !provider.kind.has_discovery() {
+            self.provider.validate_access_token(user.access_token()).await?;
+        }
+        if !provider.kind.issues_refresh_tokens() {
+            user.tokens.refresh_token.clone_from(&user.tokens.access_token);
+        }
+        user.needs_logout_hint = endpoints.end_session.is_some();
+        Ok(user)
     }
 
-    /// Redeems a refresh token for the user's current claims and new tokens.
+    /// Redeems a refresh token for the user's current claims and new tokens. For a provider without refresh
+    /// tokens, `refresh_token` is the access token, which is only validated.
     pub(super) async fn refresh(
         &self,
         client: &ClientCredentials,
@@ -173,37 +207,140 @@ impl IssuerClient {
         subject: &str,
     ) -> Result<IssuedIdentity, IssuerError> {
         let _permit = acquire_permit(&self.refresh_permits).await?;
-        let endpoints = self.resolve_endpoints(&client.id).await?;
-        let form = [("grant_type", "refresh_token"), ("refresh_token", refresh_token)];
-        let request = build_token_request(&endpoints, client, &form, REFRESH_TIMEOUT);
-        let (tokens, issuer_time) = request_tokens(&endpoints, request, GrantType::RefreshToken).await?;
+        if !self.settings.provider().kind.issues_refresh_tokens() {
+            self.provider.validate_access_token(refresh_token).await?;
+            let tokens =
+                TokenResponse { access_token: Some(refresh_token.to_owned()), ..TokenResponse::default() };
+            return Ok(IssuedIdentity { tokens, ..IssuedIdentity::default() });
+        }
+        let endpoints = &*self.resolve_endpoints().await?;
+        let form = &[("grant_type", "refresh_token"), ("refresh_token", refresh_token)];
+        let request = TokenRequest {
+            settings: &self.settings,
+            endpoints,
+            client,
+            grant: GrantType::RefreshToken,
+            form,
+        };
+        let (tokens, issuer_time) = request.send(&self.api.clone().with_timeout(REFRESH_TIMEOUT)).await?;
+        let needs_logout_hint = endpoints.end_session.is_some();
+        let mut user = IssuedIdentity { tokens, needs_logout_hint, ..IssuedIdentity::default() };
         // The issuer may have invalidated the old refresh token by now. So if fetching the claims fails,
         // still return the new token and mark the claims as incomplete.
-        let mut has_incomplete_claims = false;
-        let mut mark_partial = |error: IssuerError| {
-            tracing::warn!(%error, "refreshed session, but failed to update some claims");
-            has_incomplete_claims = true;
-        };
-        let claims = match &tokens.id_token {
-            Some(token) => {
-                verify_id_token(&endpoints, token, issuer_time).await.map_err(&mut mark_partial).ok()
+        let mut errors = Vec::new();
+        if let Some(token) = &user.tokens.id_token {
+            match self.verify_id_token(endpoints, &client.id, token, issuer_time).await {
+                Ok(claims) if claims.subject() == Some(subject) => user.id_token_claims = Some(claims),
+                Ok(_) => {
+                    return Err(IssuerError::Rejected(
+                        "the refreshed ID token is for a different user".to_owned(),
+                    ));
+                }
+                Err(error) => errors.push(error),
             }
-            None => None,
-        };
-        if claims.as_ref().is_some_and(|claims| claims.subject() != Some(subject)) {
-            return Err(IssuerError::Rejected("the refreshed ID token is for a different user".to_owned()));
         }
-        let user_info = fetch_user_info(&endpoints, tokens.access_token.as_deref(), subject).await;
-        let user_info = user_info.map_err(&mut mark_partial).unwrap_or_default();
-        Ok(IssuedIdentity { id_token_claims: claims, user_info, tokens, has_incomplete_claims })
+        errors.extend(self.add_user_info(endpoints, &mut user).await.err());
+        if let Err(error) = check_user_info_subject(&user, subject) {
+            user.user_info = None;
+            errors.push(error);
+        }
+        errors.extend(self.provider.complete_identity(endpoints, &mut user).await.err());
+        if let Some(reason) = user.denial {
+            return Err(IssuerError::Rejected(reason));
+        }
+        match self.provider.validate_access_token(user.access_token()).await {
+            Err(error @ IssuerError::Rejected(_)) => return Err(error),
+            result => errors.extend(result.err()),
+        }
+        if let Some(error) = errors.first() {
+            tracing::warn!(%error, "refreshed session, but failed to update some claims");
+            user.has_incomplete_claims = true;
+        }
+        Ok(user)
     }
-}
 
-impl IssuedIdentity {
-    /// Merges the ID token and UserInfo claims. The ID token takes precedence.
-    pub(super) fn all_claims(&self) -> Claims {
-        let claims = self.id_token_claims.clone().unwrap_or_default();
-        claims.merge(self.user_info.clone().unwrap_or_default())
+    /// Verifies an ID token from the token endpoint, and returns its mapped claims.
+    async fn verify_id_token(
+        &self,
+        endpoints: &IssuerEndpoints,
+        client_id: &str,
+        token: &str,
+        issuer_time: Option<u64>,
+    ) -> Result<Claims, IssuerError> {
+        let invalid = |error| describe_invalid_id_token(error, issuer_time);
+        let claims = match &endpoints.verifier {
+            Some(verifier) => {
+                let claims = verifier.verify_with_refetch(token.as_bytes()).await.map_err(invalid)?;
+                check_issuer(&self.settings, &claims)
+                    .and_then(|()| check_audience(&self.settings, &claims, &[client_id]))
+                    .map_err(|error| invalid(Some(error)))?;
+                claims
+            }
+            // Only Google is configured without keys. TLS to the token endpoint then vouches for the token
+            // (OpenID Connect Core 1.0, 3.1.3.7).
+            None => decode_unverified(token).ok_or_else(|| invalid(Some(TokenError::Malformed)))?,
+        };
+        // In a token with several audiences, `azp` names the client that it was issued to.
+        let extra_audiences = &self.settings.provider().extra_audiences;
+        match claims.get_str("azp") {
+            Some(party) if party != client_id && !extra_audiences.iter().any(|extra| extra == party) => {
+                Err(issuer_failure("the ID token was issued to another client (azp)"))
+            }
+            _ => Ok(apply_claim_mapping(&self.settings, claims)),
+        }
+    }
+
+    /// Fetches claims from the UserInfo endpoint, unless the ID token has all that the session needs.
+    async fn add_user_info(
+        &self,
+        endpoints: &IssuerEndpoints,
+        user: &mut IssuedIdentity,
+    ) -> Result<(), IssuerError> {
+        let is_complete = |claims: &Claims| {
+            self.session_claims.iter().all(|name| claims.find(name).is_some())
+                && !self.lacks_email_status(claims)
+        };
+        let is_needed = self.provider.always_reads_user_info()
+            || !self.settings.provider().skip_user_info
+                && !user.id_token_claims.as_ref().is_some_and(is_complete);
+        let Some(url) = endpoints.user_info.as_ref().filter(|_| is_needed) else { return Ok(()) };
+        let Some(token) = &user.tokens.access_token else { return Ok(()) };
+        let response = self.api.with_authorization("Bearer", token).get(url.as_str()).await?;
+        let status = response.status();
+        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            // The UserInfo endpoint does not accept this access token. This is not an error, because such
+            // issuers put all claims that the scopes allow into the ID token.
+            return Ok(());
+        }
+        let signed_claims = || decode_unverified(std::str::from_utf8(response.body()).ok()?);
+        let claims = serde_json::from_slice(response.body()).ok().map(Claims::new).or_else(signed_claims);
+        let claims = claims.filter(|_| status.is_success()).ok_or_else(|| {
+            issuer_failure(format!(
+                "{} returned {status} and no claims; check the issuer",
+                url.without_query()
+            ))
+        })?;
+        user.user_info = Some(apply_claim_mapping(&self.settings, claims));
+        Ok(())
+    }
+
+    /// Returns `true` if the user's access could depend on a claim that only UserInfo has.
+    fn lacks_access_claim(&self, user: &IssuedIdentity) -> bool {
+        let claims = user.all_claims();
+        let has_extra_groups = user.extra_groups.as_ref().is_some_and(|groups| !groups.is_empty());
+        let is_missing =
+            |name: &String| claims.find(name).is_none() && !(name == "groups" && has_extra_groups);
+        self.access_claims.iter().any(is_missing) || self.lacks_email_status(&claims)
+    }
+
+    /// Returns `true` if UserInfo might report the address in `claims` as unverified. Microsoft's providers
+    /// never report that.
+    fn lacks_email_status(&self, claims: &Claims) -> bool {
+        use ProviderKind::{Adfs, Azure, EntraId};
+        checks_email_verified(&self.settings)
+            && !matches!(self.settings.provider().kind, Adfs | Azure | EntraId)
+            && claims.find("email").is_some()
+            && claims.find("email_verified").is_none()
     }
 }
 
@@ -212,136 +349,30 @@ async fn acquire_permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, Is
     permit.ok_or_else(|| issuer_failure("too many concurrent logins; try again"))
 }
 
-/// Builds a token endpoint request, including client authentication.
-fn build_token_request(
-    endpoints: &IssuerEndpoints,
-    client: &ClientCredentials,
-    form: &[(&str, &str)],
-    limit: Duration,
-) -> RequestSpec {
-    let mut body = Serializer::new(String::new());
-    body.extend_pairs(form);
-    let mut headers = HeaderMap::from_iter([
-        (header::ACCEPT, HeaderValue::from_static("application/json")),
-        (header::CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded")),
-    ]);
-    if endpoints.use_client_secret_post {
-        body.append_pair("client_id", &client.id).append_pair("client_secret", &client.secret);
-    } else {
-        let encoded = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
-        let pair = BASE64.encode(format!("{}:{}", encoded(&client.id), encoded(&client.secret)));
-        if let Ok(mut value) = HeaderValue::from_str(&format!("Basic {pair}")) {
-            value.set_sensitive(true);
-            headers.insert(header::AUTHORIZATION, value);
+/// Rejects UserInfo claims that name a different user. Profile APIs that are not OpenID Connect name none.
+fn check_user_info_subject(user: &IssuedIdentity, subject: &str) -> Result<(), IssuerError> {
+    match user.user_info.as_ref().and_then(|claims| claims.find("sub")) {
+        Some(other) if other.as_str() != Some(subject) => {
+            Err(issuer_failure("the UserInfo endpoint returned claims for a different user (sub)"))
         }
-    }
-    RequestSpec {
-        method: Method::POST,
-        headers,
-        body: body.finish().into(),
-        timeout: limit,
-        max_response_bytes: MAX_RESPONSE_BYTES,
+        _ => Ok(()),
     }
 }
 
-/// Calls the token endpoint. Also returns the issuer's `Date` in seconds since the Unix epoch.
-async fn request_tokens(
-    endpoints: &IssuerEndpoints,
-    request: RequestSpec,
-    grant: GrantType,
-) -> Result<(TokenResponse, Option<u64>), IssuerError> {
-    let remote = &endpoints.token;
-    let url = endpoints.token.url();
-    let response = remote.send(request).await.map_err(|error| issuer_failure(format!("{url}: {error}")))?;
-    let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
-    if response.status().is_success() {
-        let time = header(header::DATE).and_then(|date| httpdate::parse_http_date(date).ok());
-        let time = time.and_then(|time| Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs()));
-        if let Ok(tokens) = serde_json::from_slice(response.body()) {
-            return Ok((tokens, time));
-        }
-    } else if let Some(error_response) = TokenErrorResponse::parse(response.status(), response.body()) {
-        return Err(error_response.into_issuer_error(url, grant));
-    }
-    let content_type = header(header::CONTENT_TYPE).unwrap_or("no content type").to_owned();
-    let status = response.status();
-    Err(issuer_failure(format!(
-        "{url} returned {status} with {content_type} instead of tokens; check the issuer and any proxy in front of it"
-    )))
-}
-
-/// Verifies an ID token and returns its claims.
-async fn verify_id_token(
-    endpoints: &IssuerEndpoints,
-    token: &str,
-    issuer_time: Option<u64>,
-) -> Result<Claims, IssuerError> {
-    let claims = endpoints.verifier.verify_with_refetch(token.as_bytes()).await.map_err(|error| {
-        let Some(error) = error else {
-            return issuer_failure("the keys for verifying ID tokens have not been fetched yet");
-        };
-        let now = unix_time_secs();
-        let skew = issuer_time.map_or(0, |issuer_time| issuer_time.abs_diff(now));
-        let is_time_error = matches!(error, TokenError::Expired | TokenError::NotYetValid);
-        let remedy = match issuer_time {
-            Some(issuer_time) if is_time_error && skew > CLOCK_SKEW_LEEWAY_SECS => {
-                let direction = if issuer_time < now { "ahead of" } else { "behind" };
-                format!("; this machine's clock is {skew} s {direction} the issuer's: correct it")
-            }
-            _ => String::new(),
-        };
-        issuer_failure(format!("invalid ID token: {error}{remedy}"))
-    })?;
-    // In a token with several audiences, `azp` names the client that it was issued to.
-    match claims.get_str("azp") {
-        Some(party) if party != endpoints.client_id => {
-            Err(issuer_failure("the ID token was issued to another client (azp)"))
-        }
-        _ => Ok(claims),
-    }
-}
-
-/// Fetches claims from the UserInfo endpoint, since some ID tokens contain only the subject.
-async fn fetch_user_info(
-    endpoints: &IssuerEndpoints,
-    token: Option<&str>,
-    subject: &str,
-) -> Result<Option<Claims>, IssuerError> {
-    let (Some(remote), Some(token)) = (&endpoints.user_info, token) else { return Ok(None) };
-    let Ok(mut bearer) = HeaderValue::from_str(&format!("Bearer {token}")) else { return Ok(None) };
-    bearer.set_sensitive(true);
-    let spec = RequestSpec {
-        method: Method::GET,
-        headers: HeaderMap::from_iter([(header::AUTHORIZATION, bearer)]),
-        body: Bytes::new(),
-        timeout: ISSUER_REQUEST_TIMEOUT,
-        max_response_bytes: MAX_RESPONSE_BYTES,
+/// Explains why an ID token is invalid. `error` is `None` if the keys are unavailable.
+fn describe_invalid_id_token(error: Option<TokenError>, issuer_time: Option<u64>) -> IssuerError {
+    let Some(error) = error else {
+        return issuer_failure("the keys for verifying ID tokens have not been fetched yet");
     };
-    let url = remote.url();
-    let response = remote.send(spec).await.map_err(|error| issuer_failure(format!("{url}: {error}")))?;
-    if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-        // The UserInfo endpoint does not accept this access token. This is not an error, because such issuers
-        // put all claims that the scopes allow into the ID token.
-        return Ok(None);
-    }
-    let claims = response
-        .status()
-        .is_success()
-        .then(|| serde_json::from_slice::<Map<String, Value>>(response.body()).ok());
-    match claims.flatten() {
-        // The response is an error or is not a JSON object. A signed (JWT) UserInfo response also ends up
-        // here, but the sidecar never requests one.
-        None => Err(issuer_failure(format!(
-            "{url} returned {} and no claims; check the issuer",
-            response.status()
-        ))),
-        Some(claims) if claims.get("sub").and_then(Value::as_str) != Some(subject) => {
-            Err(issuer_failure(format!("{url} returned claims for a different user (sub)")))
+    let now = unix_time_secs();
+    let skew = issuer_time.map_or(0, |issuer_time| issuer_time.abs_diff(now));
+    let is_time_error = matches!(error, TokenError::Expired | TokenError::NotYetValid);
+    let remedy = match issuer_time {
+        Some(issuer_time) if is_time_error && skew > CLOCK_SKEW_LEEWAY_SECS => {
+            let direction = if issuer_time < now { "ahead of" } else { "behind" };
+            format!("; this machine's clock is {skew} s {direction} the issuer's: correct it")
         }
-        Some(claims) => Ok(Some(Claims::new(claims))),
-    }
-}
-
-fn issuer_failure(reason: impl Into<String>) -> IssuerError {
-    IssuerError::Failed(reason.into())
+        _ => String::new(),
+    };
+    issuer_failure(format!("invalid ID token: {error}{remedy}"))
 }

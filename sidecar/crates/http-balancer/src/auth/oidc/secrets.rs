@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use crds::config::OidcClientFiles;
+use crds::config::{Oidc, ProviderKind};
 use sidecar_net::{
     problem::{Problem, ok_or_record},
     watched_file::{FileContent, WatchedFile},
 };
 
-use super::cipher::CookieCipher;
+use super::{
+    cipher::CookieCipher,
+    signing::{PEM_PREFIX, parse_rsa_key},
+};
 
 pub(super) struct OidcSecrets {
     client_id: WatchedFile<Credential>,
@@ -26,15 +29,15 @@ pub(super) struct ClientCredentials {
     pub(super) secret: String,
 }
 
-/// The trimmed contents of a single-line file.
+/// The trimmed contents of a single-line file, or of a PEM file.
 struct Credential(String);
 
 impl FileContent for Credential {
-    const MAX_BYTES: u64 = 4096;
+    const MAX_BYTES: u64 = 16 << 10;
 
     fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem> {
         let value = std::str::from_utf8(bytes).map(str::trim).unwrap_or_default();
-        if value.is_empty() || value.contains(|character: char| character.is_control()) {
+        if value.is_empty() || value.contains(char::is_control) && !value.starts_with(PEM_PREFIX) {
             return Err(Problem::new(
                 format!("{path} must contain exactly one line of text"),
                 "use the value that the issuer assigned to this client",
@@ -45,14 +48,23 @@ impl FileContent for Credential {
 }
 
 impl OidcSecrets {
-    pub(super) fn load(files: &OidcClientFiles) -> Result<Self, Vec<Problem>> {
+    pub(super) fn load(settings: &Oidc) -> Result<Self, Vec<Problem>> {
+        let files = &settings.client;
         let mut problems = Vec::new();
         let id = ok_or_record(&mut problems, "clientIdFile", WatchedFile::load(&files.client_id_file));
         let secret =
             ok_or_record(&mut problems, "clientSecretFile", WatchedFile::load(&files.client_secret_file));
         let cipher =
             ok_or_record(&mut problems, "cookieSecretFile", WatchedFile::load(&files.cookie_secret_file));
+        let lacks_key = |secret: &WatchedFile<Credential>| {
+            settings.provider().kind == ProviderKind::LoginGov && parse_rsa_key(&secret.current().0).is_none()
+        };
         match (id, secret, cipher) {
+            (_, Some(secret), _) if lacks_key(&secret) => {
+                let message = "login.gov requires an RSA private key of at least 2048 bits";
+                problems.push(Problem::for_field("clientSecretFile", message, "provide one in PEM format"));
+                Err(problems)
+            }
             (Some(id), Some(secret), Some(cookie_secrets)) => {
                 let cipher = ArcSwap::new(Arc::clone(&cookie_secrets.current()));
                 Ok(Self { client_id: id, client_secret: secret, cookie_secrets, cipher })

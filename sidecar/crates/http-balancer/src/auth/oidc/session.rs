@@ -1,17 +1,18 @@
 //! The session stored in the browser's cookies: the user's claims, and tokens only if they are needed.
 
 use crds::{
-    config::{ClaimHeader, Oidc},
+    config::{ClaimHeader, Oidc, RequiredMembership},
     units::Duration,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use sidecar_net::watched_file::sha256_digest;
 
-use super::issuer::IssuedIdentity;
+use super::identity::IssuedIdentity;
 use crate::auth::claims::{Claims, GROUPS_HEADER, escape_header_value};
 
 /// The default mapping from claims to identity headers, as in oauth2-proxy.
-const DEFAULT_CLAIM_HEADERS: [(&str, &str); 4] = [
+pub(super) const DEFAULT_CLAIM_HEADERS: [(&str, &str); 4] = [
     ("sub", "X-Forwarded-User"),
     ("email", "X-Forwarded-Email"),
     ("groups", GROUPS_HEADER),
@@ -26,7 +27,7 @@ const PARTIAL_REFRESH_RETRY_SECS: u64 = 30;
 /// A user's session. The serialized field names are short, because the browser sends them with every request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Session {
-    /// Login time in seconds since the Unix epoch.
+    /// Start of the lifetime in seconds since the Unix epoch: the login, or the last refresh if sessions slide.
     #[serde(rename = "b")]
     pub(super) created_at: u64,
     /// Time of the last refresh in seconds since the Unix epoch.
@@ -48,6 +49,18 @@ pub(super) struct Session {
     /// ID of the cookie that this session was refreshed from.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub(super) previous_cookie_id: Option<String>,
+    /// See [`IssuedIdentity::user_name`].
+    #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
+    pub(super) provider_user_name: Option<String>,
+    /// See [`IssuedIdentity::extra_groups`].
+    #[serde(rename = "g", default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) extra_groups: Vec<String>,
+    /// Expiry of the ID token. In oauth2-proxy mode, a session that cannot be refreshed lasts until then.
+    #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
+    pub(super) token_expires_at: Option<u64>,
+    /// See [`SessionPolicy::fingerprint`].
+    #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
+    pub(super) fingerprint: Option<String>,
 }
 
 /// Defines the contents and lifetime of a listener's sessions.
@@ -58,6 +71,15 @@ pub(super) struct SessionPolicy {
     pub(super) headers: Vec<ClaimHeader>,
     pub(super) forward_access_token: bool,
     pub(super) forward_id_token: bool,
+    /// Whether the ID token is needed for more than a logout hint.
+    pub(super) requires_id_token: bool,
+    /// Whether the sidecar replaces the request's `Authorization` header.
+    pub(super) sets_authorization: bool,
+    /// Whether each refresh restarts the lifetime, as in oauth2-proxy.
+    is_sliding: bool,
+    /// Identifies the settings that are applied only at login, so that changing them ends existing sessions.
+    /// `None` if all of them have their defaults.
+    fingerprint: Option<String>,
     pub(super) lifetime_secs: u64,
     pub(super) refresh_interval_secs: Option<u64>,
 }
@@ -89,9 +111,19 @@ impl SessionPolicy {
         claims.sort_unstable();
         claims.dedup();
         let seconds = |time: Duration| time.as_std().as_secs();
+        let proxy = settings.oauth2_proxy();
+        let provider = settings.provider();
+        let uses_id_token = settings.forward_id_token
+            || provider.logout_url.is_some()
+            || proxy.is_some_and(|proxy| proxy.headers.id_token_response);
         Self {
             claims,
             headers,
+            requires_id_token: uses_id_token && provider.kind.issues_id_tokens(),
+            sets_authorization: settings.forward_id_token
+                || proxy.is_some_and(|proxy| proxy.headers.basic_request),
+            is_sliding: proxy.is_some(),
+            fingerprint: login_fingerprint(settings),
             forward_access_token: settings.forward_access_token,
             forward_id_token: settings.forward_id_token,
             lifetime_secs: seconds(settings.session_lifetime),
@@ -106,7 +138,7 @@ impl SessionPolicy {
         // mistake a client-supplied value for the user's token.
         claims
             .chain([ACCESS_TOKEN_HEADER.to_owned()])
-            .chain(self.forward_id_token.then(|| ID_TOKEN_HEADER.to_owned()))
+            .chain(self.sets_authorization.then(|| ID_TOKEN_HEADER.to_owned()))
     }
 
     /// Selects the claims to store in the session. An unverified email address is dropped, because it could
@@ -128,19 +160,30 @@ impl SessionPolicy {
     /// Updates a session with the claims and tokens that the issuer returned.
     pub(super) fn update_session(&self, mut session: Session, user: IssuedIdentity, now: u64) -> Session {
         self.update_claims(&mut session, &user);
+        let tokens = user.tokens;
+        let refresh_token =
+            tokens.refresh_token.or(session.refresh_token).filter(|_| self.refresh_interval_secs.is_some());
         let backdate_secs = self
             .refresh_interval_secs
-            .filter(|_| user.has_incomplete_claims)
+            .filter(|_| user.has_incomplete_claims && refresh_token.is_some())
             .map_or(0, |refresh| refresh.saturating_sub(PARTIAL_REFRESH_RETRY_SECS));
-        let tokens = user.tokens;
+        let outlasts_refresh =
+            self.is_sliding && self.refresh_interval_secs.is_some() && refresh_token.is_none();
+        // oauth2-proxy can insert the ID token into any logout URL.
+        let keeps_id_token = self.requires_id_token || user.needs_logout_hint || self.is_sliding;
         Session {
+            created_at: if self.is_sliding { now } else { session.created_at },
             refreshed_at: now.saturating_sub(backdate_secs),
-            refresh_token: tokens
-                .refresh_token
-                .or(session.refresh_token)
-                .filter(|_| self.refresh_interval_secs.is_some()),
+            refresh_token,
             access_token: tokens.access_token.filter(|_| self.forward_access_token),
-            id_token: tokens.id_token.or(session.id_token).filter(|_| self.forward_id_token),
+            id_token: tokens.id_token.or(session.id_token).filter(|_| keeps_id_token),
+            provider_user_name: user.user_name.or(session.provider_user_name),
+            extra_groups: user.extra_groups.unwrap_or(session.extra_groups),
+            token_expires_at: user
+                .id_token_claims
+                .filter(|_| outlasts_refresh)
+                .map(|claims| claims.expires_at()),
+            fingerprint: self.fingerprint.clone(),
             ..session
         }
     }
@@ -175,11 +218,15 @@ impl SessionPolicy {
         let since = |then: u64| now.saturating_sub(then);
         let is_complete = self.claims.iter().all(|claim| session.claims.contains_key(claim))
             && (!self.forward_access_token || session.access_token.is_some())
-            && (!self.forward_id_token || session.id_token.is_some());
+            && (!self.requires_id_token || session.id_token.is_some())
+            && session.fingerprint == self.fingerprint;
         let needs_refresh =
             self.refresh_interval_secs.is_some_and(|refresh| since(session.refreshed_at) >= refresh);
         match (is_complete && since(session.created_at) < self.lifetime_secs, needs_refresh) {
             (false, _) => SessionStatus::Expired,
+            (true, true) if session.token_expires_at.is_some_and(|expiry| now < expiry) => {
+                SessionStatus::Valid
+            }
             // Without a refresh token, the user has to log in again.
             (true, true) if session.refresh_token.is_none() => SessionStatus::Expired,
             (true, true) => SessionStatus::NeedsRefresh,
@@ -193,7 +240,7 @@ impl SessionPolicy {
 
     /// Returns the header lines that pass the user's identity to the backend.
     pub(super) fn header_lines(&self, session: &Session) -> Vec<u8> {
-        let mut lines = Claims::new(session.claims.clone()).header_lines(&self.headers);
+        let mut lines = session.identity_claims().header_lines(&self.headers);
         let access_token = session.access_token.as_ref().filter(|_| self.forward_access_token);
         let id_token = session.id_token.as_ref().filter(|_| self.forward_id_token);
         for (name, scheme, token) in
@@ -206,6 +253,17 @@ impl SessionPolicy {
         }
         lines
     }
+}
+
+fn login_fingerprint(settings: &Oidc) -> Option<String> {
+    let custom_claims = [(&settings.email_claim, "email"), (&settings.groups_claim, "groups")]
+        .map(|(claim, default)| claim.as_deref().filter(|claim| *claim != default));
+    let membership = &settings.provider().membership;
+    if custom_claims == [None, None] && *membership == RequiredMembership::default() {
+        return None;
+    }
+    let digest = sha256_digest(&serde_json::to_vec(&(custom_claims, membership)).ok()?);
+    Some(hex::encode(&digest[..8]))
 }
 
 pub(super) fn is_email_unverified(claims: &Claims) -> bool {
@@ -228,6 +286,11 @@ fn can_overwrite_claim(claims: &Claims, name: &str) -> bool {
 }
 
 impl Session {
+    pub(super) fn for_password_user(name: &str, email: Option<&str>, groups: &[String]) -> Self {
+        let claims = Map::from_iter([("sub".to_owned(), name.into()), ("email".to_owned(), email.into())]);
+        Self { claims, extra_groups: groups.to_vec(), ..Self::default() }
+    }
+
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         serde_json::from_slice(text).ok()
     }
@@ -236,9 +299,41 @@ impl Session {
         self.claims.get("sub").and_then(Value::as_str).unwrap_or_default()
     }
 
+    pub(super) fn user_name(&self) -> &str {
+        self.provider_user_name.as_deref().unwrap_or(self.subject())
+    }
+
+    pub(super) fn email(&self) -> Option<&str> {
+        self.claims.get("email").and_then(Value::as_str)
+    }
+
+    /// Returns the name by which the user recognizes the account.
+    pub(super) fn account_name(&self) -> &str {
+        self.email()
+            .or(self.claims.get("preferred_username").and_then(Value::as_str))
+            .unwrap_or(self.user_name())
+    }
+
+    /// Returns the claims for headers and rules, including the provider's user name and groups.
+    pub(super) fn identity_claims(&self) -> Claims {
+        let mut claims = Claims::new(self.claims.clone());
+        if let Some(name) = &self.provider_user_name {
+            claims.set("sub", Some(name.as_str().into()));
+        }
+        if !self.extra_groups.is_empty() {
+            let mut groups: Vec<_> = claims.values("groups").into_iter().map(String::from).collect();
+            let extra: Vec<_> =
+                self.extra_groups.iter().filter(|group| !groups.contains(group)).cloned().collect();
+            groups.extend(extra);
+            claims.set("groups", Some(groups.into()));
+        }
+        claims
+    }
+
     /// Returns the body for `/oauth2/userinfo`, in oauth2-proxy's format.
     pub(super) fn user_info_json(&self) -> String {
-        let claim = |name: &str| match self.claims.get(name) {
+        let claims = self.identity_claims();
+        let claim = |name: &str| match claims.find(name) {
             // Clients expect an `email` field, so return an empty string if the claim is missing.
             None | Some(Value::Null) if name == "email" => Some(Value::from("")),
             claim => claim.filter(|value| !value.is_null()).cloned(),
@@ -258,7 +353,7 @@ impl Session {
 mod tests {
     use serde_json::json;
 
-    use super::{super::issuer::TokenResponse, *};
+    use super::{super::identity::TokenResponse, *};
 
     fn session_policy(overrides: Value, rule_claims: &[&str]) -> SessionPolicy {
         let mut settings = json!({
@@ -278,8 +373,7 @@ mod tests {
     fn user(token: Option<Value>, user_info: Option<Value>) -> IssuedIdentity {
         let [claims, user_info] = [token, user_info]
             .map(|claims| claims.map(|claims| Claims::new(serde_json::from_value(claims).unwrap())));
-        let tokens = TokenResponse { id_token: None, access_token: None, refresh_token: None };
-        IssuedIdentity { id_token_claims: claims, user_info, tokens, has_incomplete_claims: false }
+        IssuedIdentity { id_token_claims: claims, user_info, ..IssuedIdentity::default() }
     }
 
     #[test]
@@ -427,6 +521,42 @@ mod tests {
         let tokens = TokenResponse { id_token: token("c"), access_token: None, refresh_token: token("d") };
         let next = policy.update_session(first, IssuedIdentity { tokens, ..user(None, None) }, 1100);
         assert_eq!((next.refresh_token, next.id_token), (token("d"), token("c")));
+    }
+
+    #[test]
+    fn refresh_extends_oauth2_proxy_session() {
+        let policy = session_policy(json!({"refresh": "100s", "oauth2Proxy": {}}), &[]);
+        let first = Session { refresh_token: Some("a".to_owned()), ..session(&policy, json!({"sub": "7"})) };
+        let next = policy.update_session(first, user(None, None), 1900);
+        assert_eq!(
+            [2899, 2900].map(|now| policy.status(&next, now)),
+            [SessionStatus::NeedsRefresh, SessionStatus::Expired]
+        );
+    }
+
+    #[test]
+    fn oauth2_proxy_session_without_refresh_token_lasts_as_long_as_id_token() {
+        let policy = session_policy(json!({"refresh": "100s", "oauth2Proxy": {}}), &[]);
+        let session = session(&policy, json!({"sub": "7", "exp": 1500}));
+        assert_eq!(
+            [1499, 1500].map(|now| policy.status(&session, now)),
+            [SessionStatus::Valid, SessionStatus::Expired]
+        );
+    }
+
+    #[test]
+    fn changed_login_settings_end_session() {
+        let session = session(&session_policy(json!({}), &[]), json!({"sub": "7"}));
+        for (settings, expected) in [
+            (json!({"groupsClaim": "groups"}), SessionStatus::Valid),
+            (json!({"groupsClaim": "roles"}), SessionStatus::Expired),
+            (
+                json!({"oauth2Proxy": {"provider": {"membership": {"organization": "a"}}}}),
+                SessionStatus::Expired,
+            ),
+        ] {
+            assert_eq!(session_policy(settings.clone(), &[]).status(&session, 1000), expected, "{settings}");
+        }
     }
 
     #[test]

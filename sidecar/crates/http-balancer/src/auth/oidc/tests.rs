@@ -10,6 +10,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use sidecar_net::watched_file::FileContent;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -19,7 +20,10 @@ use tokio::{
     time::{advance, pause, resume, timeout},
 };
 
-use super::*;
+use super::{
+    access::domain_matches, endpoints::static_page, headers::auth_response_headers, login::CallbackParams,
+    request::is_loopback_host, *,
+};
 use crate::context::DownstreamPeer;
 
 /// An issuer with configurable responses to refresh requests.
@@ -252,13 +256,33 @@ async fn refresh_survives_client_disconnect() {
 #[tokio::test]
 async fn discovery_failure_keeps_cached_endpoints() {
     let fixture = Fixture::start().await;
-    let client = fixture.oidc.secrets.client_credentials();
-    assert!(fixture.oidc.issuer.resolve_endpoints(&client.id).await.is_ok());
+    assert!(fixture.oidc.issuer.resolve_endpoints().await.is_ok());
     fixture.issuer.discovery_is_down.store(true, Relaxed);
     pause();
     advance(Duration::from_secs(3600)).await;
     resume();
-    assert!(fixture.oidc.issuer.resolve_endpoints(&client.id).await.is_ok());
+    assert!(fixture.oidc.issuer.resolve_endpoints().await.is_ok());
+}
+
+#[tokio::test]
+async fn failed_discovery_is_reported_until_retry_succeeds() {
+    let fixture = Fixture::start().await;
+    fixture.issuer.discovery_is_down.store(true, Relaxed);
+    let clients = OidcClients::default();
+    let oidc = clients.load(&fixture.oidc.settings, &[], &JwksRegistry::default()).unwrap();
+    assert!(oidc.issuer.resolve_endpoints().await.is_err());
+    assert!(clients.problems()[0].starts_with("logins are failing: discovery failed"));
+    fixture.issuer.discovery_is_down.store(false, Relaxed);
+    pause();
+    advance(Duration::from_secs(30)).await;
+    resume();
+    let recovery = async {
+        while !clients.problems().is_empty() {
+            clients.refresh();
+            yield_now().await;
+        }
+    };
+    timeout(Duration::from_secs(30), recovery).await.unwrap();
 }
 
 #[tokio::test]
@@ -279,6 +303,22 @@ async fn cookieless_client_reuses_original_refresh_token() {
     resume();
     fixture.issuer.permits.add_permits(1);
     assert_eq!(fixture.wait_for_refresh().await.refresh_token.as_deref(), Some("second"));
+}
+
+#[test]
+fn opens_cookie_of_earlier_release() {
+    const COOKIE: &str = "9qG2xv75HeEa1sHjbasoHGM2NuJRYwEL-Qq2DYT4wZtPQBcWOSIr_BA85Pox5hJkvB0svHdGVC2QYE-mtIJ_N2uoQU9J55tYm6NpBCvvEVn\
+        _RCNizJOoczHpceD_VgNNSYiJTDsOnLYcPOqFpiAduVz5-m6-BHvwSGNbdD8h1SjCpTUPdO4UOjnA3tbGv7rl_kjQXmbATQ";
+    let cipher = cipher::CookieCipher::parse("secret", &[b'c'; 32]).unwrap();
+    let plaintext =
+        cipher.decrypt(&KeyContext::new("session", "http://127.0.0.1:29978", "app"), COOKIE.as_bytes());
+    let session = Session::parse(&plaintext.unwrap()).unwrap();
+    let settings = json!({
+        "issuer": "http://a", "clientIdFile": "a", "clientSecretFile": "b", "cookieSecretFile": "c", "oauth2Proxy": {},
+    });
+    let policy = SessionPolicy::new(&serde_json::from_value(settings).unwrap(), &[]);
+    assert_eq!(policy.status(&session, session.created_at + 60), SessionStatus::Valid);
+    assert_eq!(session.user_info_json(), r#"{"email":"ann@example.com","groups":["staff"],"user":"u1"}"#);
 }
 
 #[test]
@@ -332,5 +372,5 @@ fn response_headers_omit_authorization() {
 
 #[test]
 fn robots_txt_disallows_all_crawlers() {
-    assert_eq!(static_page(b"/robots.txt"), Some("User-agent: *\nDisallow: /\n"));
+    assert_eq!(static_page(&Oauth2Proxy::default(), b"/robots.txt"), Some("User-agent: *\nDisallow: /\n"));
 }

@@ -1,6 +1,10 @@
 //! OIDC tests: the browser login flow and the requests made with the resulting session.
 
+mod bearer;
 mod login;
+mod options;
+mod recovery;
+mod reporting;
 mod rules;
 mod sessions;
 

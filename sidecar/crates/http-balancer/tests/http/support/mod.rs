@@ -170,7 +170,8 @@ impl TestSidecar {
         let tls = sidecar_net::tls::TlsStore::default();
         let dns = Arc::new(SystemDns::default());
         let sets = JwksRegistry::register(&mut registry, tls.clone(), dns.clone());
-        let keyring = CredentialStores { key_sets: sets, ..CredentialStores::default() };
+        let oidc_clients = sidecar_http_balancer::OidcClients::register(&mut registry);
+        let keyring = CredentialStores { key_sets: sets, oidc_clients, ..CredentialStores::default() };
         let keyring_task = AbortOnDropHandle::new(tokio::spawn(keyring.clone().watch()));
         let exporters = SpanExporters::register(&mut registry, tls, dns, TaskTracker::new());
         let services = SharedServices {

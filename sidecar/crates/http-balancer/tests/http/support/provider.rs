@@ -32,6 +32,10 @@ pub(crate) struct OidcProviderState {
     pub(crate) claims: Value,
     /// The response of the UserInfo endpoint.
     pub(crate) user_info: Value,
+    /// If set, the UserInfo endpoint responds with this status instead.
+    pub(crate) user_info_failure: Option<&'static str>,
+    /// Whether the logout endpoint rejects a request without `id_token_hint`.
+    pub(crate) requires_logout_hint: bool,
     /// Overrides for the discovery document.
     pub(crate) discovery_overrides: Value,
     /// If set, the token endpoint returns this raw response instead of tokens.
@@ -57,6 +61,8 @@ impl MockOidcProvider {
         let state = Arc::new(Mutex::new(OidcProviderState {
             claims: json!({"sub": "7", "email": "ada@example.com", "groups": ["math", "code"]}),
             user_info: json!({"sub": "7"}),
+            user_info_failure: None,
+            requires_logout_hint: false,
             discovery_overrides: json!({}),
             token_response_override: None,
             clock_skew_secs: 0,
@@ -85,10 +91,20 @@ impl MockOidcProvider {
     pub(crate) fn authorize(&self, location: &str) -> String {
         let auth_params = parse_query(location.strip_prefix(&format!("{}/authorize?", self.issuer)).unwrap());
         let mut state = self.state.lock().unwrap();
-        let code = format!("code-{}", state.codes.len());
+        let code = (0..)
+            .map(|number| format!("code-{number}"))
+            .find(|code| !state.codes.contains_key(code))
+            .unwrap();
         let callback = format!("/oauth2/callback?code={code}&state={}", auth_params["state"]);
         state.codes.insert(code, auth_params);
         callback
+    }
+
+    /// Signs a token for the client. `claims` override the defaults.
+    pub(crate) fn bearer_token(&self, claims: &Value) -> String {
+        let mut all = json!({"iss": self.issuer, "aud": CLIENT_ID, "exp": unix_now() + 3600});
+        all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
+        self.state.lock().unwrap().key.token("e", &all)
     }
 
     pub(crate) fn update_state(&self, change: impl FnOnce(&mut OidcProviderState)) {
@@ -119,7 +135,11 @@ impl OidcProviderState {
             ("/keys", _) => raw_response("200 OK", "application/json", &jwks_document(&[self.key.jwk("e")])),
             ("/userinfo", _) => {
                 assert_eq!(request.header("authorization"), Some("Bearer access"));
-                json_response(&self.user_info)
+                let failure = self.user_info_failure.map(|status| raw_response(status, "text/plain", ""));
+                failure.unwrap_or_else(|| json_response(&self.user_info))
+            }
+            _ if path.starts_with("/end?") && self.requires_logout_hint => {
+                raw_response("400 Bad Request", "text/plain", "")
             }
             ("/token", Some(response)) => response.clone(),
             ("/token", None) => self.token_response(issuer, request),

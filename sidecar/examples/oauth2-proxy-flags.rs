@@ -1,0 +1,7 @@
+//! Prints how `sidecar login` handles each flag of oauth2-proxy. Used by `make generate`.
+
+use std::io::{self, Write};
+
+fn main() -> io::Result<()> {
+    io::stdout().write_all(sidecar::command::render_oauth2_proxy_flags().as_bytes())
+}
