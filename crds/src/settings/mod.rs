@@ -83,7 +83,10 @@ pub use kv::{
 pub use l4_site::L4Site;
 pub use limits::{MAX_RATE_LIMIT_PERIOD, MAX_RATE_LIMITS, RateLimit, RateLimitScope};
 pub use mesh::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess, MeshAllowRule, MeshMode, MeshOpenRule};
-pub use oidc::{MAX_REDIRECT_HOSTS, MAX_SCOPES, MAX_SESSION_DURATION, MIN_SESSION_DURATION, OidcSettings};
+pub use oidc::{
+    AuthorizationParameter, BearerIssuer, BearerTokens, MAX_REDIRECT_HOSTS, MAX_SCOPES, MAX_SESSION_DURATION,
+    MIN_SESSION_DURATION, OidcEndpoints, OidcSettings, RESERVED_AUTHORIZATION_PARAMETERS,
+};
 pub use patterns::{HEADER_PATTERN, HOST_PATTERN, PRINTABLE_PATTERN};
 pub use retries::{
     GrpcCode, MAX_RETRY_ATTEMPTS, METHOD_PATTERN, OnClientClose, RETRY_CODE_RANGE, RetryPolicy, RetrySettings,
