@@ -295,13 +295,21 @@ spec:
                           description: Template that combines values from keys, ConfigMaps and Secrets.
                           nullable: true
                           properties:
+                            quietPeriod:
+                              description: |-
+                                Delays an update until no value has changed for this long, so that related changes take effect
+                                together. If values keep changing, the delay ends after four times this period. Disabled by default.
+                              maxLength: 32
+                              nullable: true
+                              pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                              type: string
                             text:
                               description: Jinja template. `{{ name }}` inserts a value, and `{{ (name | from_json).field }}` one of its fields.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
-                              description: Template variables. The file is not updated while any variable is missing.
+                              description: Template variables. The file is not updated while a variable without a `default` is missing.
                               items:
                                 description: A template variable. Exactly one source must be set.
                                 properties:
@@ -325,6 +333,11 @@ spec:
                                     - key
                                     - name
                                     type: object
+                                  default:
+                                    description: Value to use while the source does not exist.
+                                    maxLength: 65536
+                                    nullable: true
+                                    type: string
                                   key:
                                     description: Key in the key-value store that holds the value.
                                     maxLength: 1024
@@ -336,6 +349,12 @@ spec:
                                     maxLength: 63
                                     minLength: 1
                                     pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                                    type: string
+                                  prefix:
+                                    description: Key prefix in the key-value store. The variable is a sorted map from the rest of each key to its value.
+                                    maxLength: 1024
+                                    minLength: 1
+                                    nullable: true
                                     type: string
                                   secret:
                                     description: |-
@@ -363,8 +382,10 @@ spec:
                                 - name
                                 type: object
                                 x-kubernetes-validations:
-                                - message: a value needs exactly one of key, configMap and secret
-                                  rule: 'has(self.configMap) ? !has(self.key) && !has(self.secret) : has(self.key) != has(self.secret)'
+                                - message: a value needs exactly one of key, prefix, configMap and secret
+                                  rule: '[has(self.key), has(self.prefix), has(self.configMap), has(self.secret)].exists_one(set, set)'
+                                - message: 'default cannot be used with prefix, which is an empty map if it has no keys: remove default'
+                                  rule: '!has(self.prefix) || !has(self.default)'
                               maxItems: 16
                               minItems: 1
                               type: array
@@ -2060,8 +2081,8 @@ spec:
                       items:
                         description: |-
                           A routing rule. If several routes match, the most specific wins: exact path, then regular expression, then
-                          longest prefix, then method, then most headers, then most query parameters, then list order. A request
-                          that matches no route gets 404.
+                          longest prefix, then gRPC method, then method, then most headers, then most query parameters, then list
+                          order. A request that matches no route gets 404.
                         properties:
                           backendRefs:
                             description: |-
@@ -2075,6 +2096,369 @@ spec:
                                     Pauses traffic to this site if it fails significantly more often than the route's other sites. The
                                     first pause lasts 5 minutes, and later pauses are longer. Each sidecar decides independently.
                                   type: boolean
+                                filters:
+                                  description: Filters for the requests that are assigned to this entry. They apply after those of the route.
+                                  items:
+                                    description: A route filter. Set the field that corresponds to `type`.
+                                    properties:
+                                      cors:
+                                        description: Allows cross-origin requests from browsers.
+                                        nullable: true
+                                        properties:
+                                          allowCredentials:
+                                            description: Allows requests with cookies or other credentials.
+                                            type: boolean
+                                          allowHeaders:
+                                            description: Allowed request headers, or `*` for all.
+                                            items:
+                                              maxLength: 256
+                                              minLength: 1
+                                              pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                            x-kubernetes-list-type: set
+                                          allowMethods:
+                                            description: Allowed methods besides GET, HEAD and POST, or `*` for all.
+                                            items:
+                                              maxLength: 32
+                                              minLength: 1
+                                              pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                            x-kubernetes-list-type: set
+                                          allowOrigins:
+                                            description: Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
+                                            items:
+                                              maxLength: 253
+                                              minLength: 1
+                                              pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                            x-kubernetes-list-type: set
+                                          exposeHeaders:
+                                            description: Response headers that scripts may read, or `*` for all.
+                                            items:
+                                              maxLength: 256
+                                              minLength: 1
+                                              pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                            x-kubernetes-list-type: set
+                                          maxAge:
+                                            description: Seconds for which a browser may cache the result of a preflight request. Defaults to `5`.
+                                            minimum: 1.0
+                                            type: integer
+                                        type: object
+                                      requestHeaderModifier:
+                                        description: Modifies request headers.
+                                        nullable: true
+                                        properties:
+                                          add:
+                                            description: Headers to append to existing values.
+                                            items:
+                                              description: A header name and value.
+                                              properties:
+                                                name:
+                                                  description: Name of the header.
+                                                  maxLength: 256
+                                                  minLength: 1
+                                                  pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                                  type: string
+                                                value:
+                                                  description: Value of the header.
+                                                  maxLength: 4096
+                                                  minLength: 1
+                                                  pattern: ^[^\x00-\x1F\x7F]+$
+                                                  type: string
+                                              required:
+                                              - name
+                                              - value
+                                              type: object
+                                            maxItems: 16
+                                            type: array
+                                            x-kubernetes-list-map-keys:
+                                            - name
+                                            x-kubernetes-list-type: map
+                                          remove:
+                                            description: Names of headers to remove.
+                                            items:
+                                              maxLength: 256
+                                              minLength: 1
+                                              pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                              type: string
+                                            maxItems: 16
+                                            type: array
+                                            x-kubernetes-list-type: set
+                                          set:
+                                            description: Headers to set, replacing existing values.
+                                            items:
+                                              description: A header name and value.
+                                              properties:
+                                                name:
+                                                  description: Name of the header.
+                                                  maxLength: 256
+                                                  minLength: 1
+                                                  pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                                  type: string
+                                                value:
+                                                  description: Value of the header.
+                                                  maxLength: 4096
+                                                  minLength: 1
+                                                  pattern: ^[^\x00-\x1F\x7F]+$
+                                                  type: string
+                                              required:
+                                              - name
+                                              - value
+                                              type: object
+                                            maxItems: 16
+                                            type: array
+                                            x-kubernetes-list-map-keys:
+                                            - name
+                                            x-kubernetes-list-type: map
+                                        type: object
+                                      requestMirror:
+                                        description: Mirrors requests to another site.
+                                        nullable: true
+                                        properties:
+                                          backendRef:
+                                            description: The site or Service to mirror to.
+                                            properties:
+                                              name:
+                                                description: Name of the site, or of a Service if `port` is set.
+                                                maxLength: 63
+                                                minLength: 1
+                                                type: string
+                                              namespace:
+                                                description: |-
+                                                  Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
+                                                  policy.
+                                                maxLength: 63
+                                                minLength: 1
+                                                nullable: true
+                                                type: string
+                                              port:
+                                                description: Port number of the Service (policies only).
+                                                maximum: 65535.0
+                                                minimum: 1.0
+                                                nullable: true
+                                                type: integer
+                                            required:
+                                            - name
+                                            type: object
+                                          credentials:
+                                            description: Keeps `Authorization` and `Cookie` in mirrored requests.
+                                            type: boolean
+                                          fraction:
+                                            description: Fraction of requests to mirror, for finer control than `percent`.
+                                            nullable: true
+                                            properties:
+                                              denominator:
+                                                description: Denominator of the fraction. Defaults to `100`.
+                                                maximum: 1000000.0
+                                                minimum: 1.0
+                                                type: integer
+                                              numerator:
+                                                description: Numerator of the fraction.
+                                                maximum: 1000000.0
+                                                minimum: 0.0
+                                                type: integer
+                                            required:
+                                            - numerator
+                                            type: object
+                                          percent:
+                                            description: Percentage of requests to mirror. Defaults to `100`.
+                                            maximum: 100.0
+                                            minimum: 0.0
+                                            nullable: true
+                                            type: integer
+                                        required:
+                                        - backendRef
+                                        type: object
+                                      requestRedirect:
+                                        description: Responds with a redirect.
+                                        nullable: true
+                                        properties:
+                                          hostname:
+                                            description: Host name to redirect to, without a port. Defaults to the request's host.
+                                            maxLength: 253
+                                            nullable: true
+                                            pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                            type: string
+                                          path:
+                                            description: Replacement path.
+                                            nullable: true
+                                            properties:
+                                              replaceFullPath:
+                                                description: Replaces the entire path.
+                                                maxLength: 1024
+                                                nullable: true
+                                                pattern: ^/[!$-;=@-~]*$
+                                                type: string
+                                              replacePrefixMatch:
+                                                description: Replaces the matched prefix of the path.
+                                                maxLength: 1024
+                                                nullable: true
+                                                pattern: ^/[!$-;=@-~]*$
+                                                type: string
+                                              type:
+                                                description: Whether to replace the entire path or only the matched prefix.
+                                                enum:
+                                                - ReplaceFullPath
+                                                - ReplacePrefixMatch
+                                                type: string
+                                            required:
+                                            - type
+                                            type: object
+                                          port:
+                                            description: Port to redirect to. Defaults to the port of `scheme` if that is set, or else the request's port.
+                                            maximum: 65535.0
+                                            minimum: 1.0
+                                            nullable: true
+                                            type: integer
+                                          scheme:
+                                            description: Scheme to redirect to. Defaults to the request's scheme.
+                                            enum:
+                                            - http
+                                            - https
+                                            - null
+                                            nullable: true
+                                            type: string
+                                          statusCode:
+                                            description: Status code of the redirect. Defaults to `302`.
+                                            enum:
+                                            - 301
+                                            - 302
+                                            - 303
+                                            - 307
+                                            - 308
+                                            maximum: 65535.0
+                                            minimum: 0.0
+                                            type: integer
+                                        type: object
+                                      responseHeaderModifier:
+                                        description: Modifies response headers.
+                                        nullable: true
+                                        properties:
+                                          add:
+                                            description: Headers to append to existing values.
+                                            items:
+                                              description: A header name and value.
+                                              properties:
+                                                name:
+                                                  description: Name of the header.
+                                                  maxLength: 256
+                                                  minLength: 1
+                                                  pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                                  type: string
+                                                value:
+                                                  description: Value of the header.
+                                                  maxLength: 4096
+                                                  minLength: 1
+                                                  pattern: ^[^\x00-\x1F\x7F]+$
+                                                  type: string
+                                              required:
+                                              - name
+                                              - value
+                                              type: object
+                                            maxItems: 16
+                                            type: array
+                                            x-kubernetes-list-map-keys:
+                                            - name
+                                            x-kubernetes-list-type: map
+                                          remove:
+                                            description: Names of headers to remove.
+                                            items:
+                                              maxLength: 256
+                                              minLength: 1
+                                              pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                              type: string
+                                            maxItems: 16
+                                            type: array
+                                            x-kubernetes-list-type: set
+                                          set:
+                                            description: Headers to set, replacing existing values.
+                                            items:
+                                              description: A header name and value.
+                                              properties:
+                                                name:
+                                                  description: Name of the header.
+                                                  maxLength: 256
+                                                  minLength: 1
+                                                  pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                                  type: string
+                                                value:
+                                                  description: Value of the header.
+                                                  maxLength: 4096
+                                                  minLength: 1
+                                                  pattern: ^[^\x00-\x1F\x7F]+$
+                                                  type: string
+                                              required:
+                                              - name
+                                              - value
+                                              type: object
+                                            maxItems: 16
+                                            type: array
+                                            x-kubernetes-list-map-keys:
+                                            - name
+                                            x-kubernetes-list-type: map
+                                        type: object
+                                      type:
+                                        description: Type of the filter.
+                                        enum:
+                                        - RequestHeaderModifier
+                                        - ResponseHeaderModifier
+                                        - RequestRedirect
+                                        - URLRewrite
+                                        - RequestMirror
+                                        - CORS
+                                        type: string
+                                      urlRewrite:
+                                        description: Rewrites the URL sent to the backend.
+                                        nullable: true
+                                        properties:
+                                          hostname:
+                                            description: Replaces the `Host` header.
+                                            maxLength: 253
+                                            nullable: true
+                                            pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                            type: string
+                                          path:
+                                            description: Replacement path.
+                                            nullable: true
+                                            properties:
+                                              replaceFullPath:
+                                                description: Replaces the entire path.
+                                                maxLength: 1024
+                                                nullable: true
+                                                pattern: ^/[!$-;=@-~]*$
+                                                type: string
+                                              replacePrefixMatch:
+                                                description: Replaces the matched prefix of the path.
+                                                maxLength: 1024
+                                                nullable: true
+                                                pattern: ^/[!$-;=@-~]*$
+                                                type: string
+                                              type:
+                                                description: Whether to replace the entire path or only the matched prefix.
+                                                enum:
+                                                - ReplaceFullPath
+                                                - ReplacePrefixMatch
+                                                type: string
+                                            required:
+                                            - type
+                                            type: object
+                                        type: object
+                                    required:
+                                    - type
+                                    type: object
+                                  maxItems: 8
+                                  minItems: 1
+                                  type: array
+                                  x-kubernetes-list-type: atomic
                                 name:
                                   description: Name of the site, or of a Service if `port` is set.
                                   maxLength: 63
@@ -2117,6 +2501,58 @@ spec:
                             items:
                               description: A route filter. Set the field that corresponds to `type`.
                               properties:
+                                cors:
+                                  description: Allows cross-origin requests from browsers.
+                                  nullable: true
+                                  properties:
+                                    allowCredentials:
+                                      description: Allows requests with cookies or other credentials.
+                                      type: boolean
+                                    allowHeaders:
+                                      description: Allowed request headers, or `*` for all.
+                                      items:
+                                        maxLength: 256
+                                        minLength: 1
+                                        pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                      x-kubernetes-list-type: set
+                                    allowMethods:
+                                      description: Allowed methods besides GET, HEAD and POST, or `*` for all.
+                                      items:
+                                        maxLength: 32
+                                        minLength: 1
+                                        pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                      x-kubernetes-list-type: set
+                                    allowOrigins:
+                                      description: Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
+                                      items:
+                                        maxLength: 253
+                                        minLength: 1
+                                        pattern: ^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                      x-kubernetes-list-type: set
+                                    exposeHeaders:
+                                      description: Response headers that scripts may read, or `*` for all.
+                                      items:
+                                        maxLength: 256
+                                        minLength: 1
+                                        pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                      x-kubernetes-list-type: set
+                                    maxAge:
+                                      description: Seconds for which a browser may cache the result of a preflight request. Defaults to `5`.
+                                      minimum: 1.0
+                                      type: integer
+                                  type: object
                                 requestHeaderModifier:
                                   description: Modifies request headers.
                                   nullable: true
@@ -2392,6 +2828,7 @@ spec:
                                   - RequestRedirect
                                   - URLRewrite
                                   - RequestMirror
+                                  - CORS
                                   type: string
                                 urlRewrite:
                                   description: Rewrites the URL sent to the backend.
@@ -2437,7 +2874,7 @@ spec:
                               type: object
                               x-kubernetes-validations:
                               - message: a filter must set exactly the field that matches its type
-                                rule: has(self.requestHeaderModifier) == (self.type == 'RequestHeaderModifier') && has(self.responseHeaderModifier) == (self.type == 'ResponseHeaderModifier') && has(self.requestRedirect) == (self.type == 'RequestRedirect') && has(self.urlRewrite) == (self.type == 'URLRewrite') && has(self.requestMirror) == (self.type == 'RequestMirror')
+                                rule: has(self.requestHeaderModifier) == (self.type == 'RequestHeaderModifier') && has(self.responseHeaderModifier) == (self.type == 'ResponseHeaderModifier') && has(self.requestRedirect) == (self.type == 'RequestRedirect') && has(self.urlRewrite) == (self.type == 'URLRewrite') && has(self.requestMirror) == (self.type == 'RequestMirror') && has(self.cors) == (self.type == 'CORS')
                             maxItems: 8
                             minItems: 1
                             type: array
@@ -2447,6 +2884,14 @@ spec:
                             items:
                               description: A set of conditions. A request matches if it satisfies all of them.
                               properties:
+                                grpcMethod:
+                                  description: |-
+                                    Regular expression for the method name of a gRPC call, which is the last segment of its path. A match
+                                    on a service's path prefix takes precedence.
+                                  maxLength: 256
+                                  minLength: 1
+                                  nullable: true
+                                  type: string
                                 headers:
                                   description: Headers to match. Names are case-insensitive. The values of a repeated header are joined with commas.
                                   items:
@@ -2649,6 +3094,44 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                             type: object
+                          sessionPersistence:
+                            description: Keeps each client on one backend, by means of a cookie or header that the sidecar sets.
+                            nullable: true
+                            properties:
+                              absoluteTimeout:
+                                description: Maximum age of a session. If unset, sessions do not expire.
+                                maxLength: 32
+                                nullable: true
+                                pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                type: string
+                              cookieConfig:
+                                description: Settings of the cookie.
+                                properties:
+                                  lifetimeType:
+                                    description: |-
+                                      A Session cookie lasts until the browser is closed. A Permanent cookie lasts for `absoluteTimeout`,
+                                      which must be set. Defaults to `Session`.
+                                    enum:
+                                    - Session
+                                    - Permanent
+                                    type: string
+                                type: object
+                              sessionName:
+                                description: Name of the cookie or header. Defaults to a name that is unique to the route.
+                                maxLength: 128
+                                minLength: 1
+                                nullable: true
+                                pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
+                                type: string
+                              type:
+                                description: |-
+                                  Whether the sidecar sets a cookie, or a response header that the client must send back. Defaults to
+                                  `Cookie`.
+                                enum:
+                                - Cookie
+                                - Header
+                                type: string
+                            type: object
                           splitBy:
                             description: |-
                               Makes the split sticky: requests with the same authenticated user, header value or cookie value go to
@@ -2683,8 +3166,8 @@ spec:
                             properties:
                               backendRequest:
                                 description: |-
-                                  Per-try timeout, until the response starts. Requests that are safe to retry then go to another
-                                  backend; others get 504.
+                                  Per-try timeout, until the end of the response. If the response has not started, requests that are
+                                  safe to retry go to another backend, and others get 504. Otherwise, the response is aborted.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -2705,7 +3188,7 @@ spec:
                         - message: 'backendRefs cannot be used with a RequestRedirect, which sends nothing to backends: remove one of them'
                           rule: '!has(self.filters) || !self.filters.exists(f, f.type == ''RequestRedirect'') || !has(self.backendRefs)'
                         - message: 'a route must not have two filters of the same type: merge them into one'
-                          rule: '!has(self.filters) || [''RequestHeaderModifier'', ''ResponseHeaderModifier'', ''RequestRedirect'', ''URLRewrite''].all(t, self.filters.filter(f, f.type == t).size() < 2)'
+                          rule: '!has(self.filters) || [''RequestHeaderModifier'', ''ResponseHeaderModifier'', ''RequestRedirect'', ''URLRewrite'', ''CORS''].all(t, self.filters.filter(f, f.type == t).size() < 2)'
                         - message: 'a redirected request reaches no backend, and must be neither rewritten nor mirrored: remove one of the two filters'
                           rule: '!has(self.filters) || !(self.filters.exists(f, f.type == ''RequestRedirect'') && self.filters.exists(f, f.type in [''URLRewrite'', ''RequestMirror'']))'
                         - message: replacePrefixMatch needs matches of type PathPrefix, because it replaces the matched prefix
@@ -5021,6 +5504,160 @@ spec:
                       - name
                       - port
                       type: object
+                    sites:
+                      description: |-
+                        Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
+                        connections.
+                      items:
+                        description: A group of backends in the failover order of a TCP or UDP listener.
+                        properties:
+                          backends:
+                            description: Backend sources, balanced as one set.
+                            items:
+                              description: A source of backends. Exactly one of `service`, `addresses` and `dns` must be set.
+                              properties:
+                                addresses:
+                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
+                                  items:
+                                    description: ip:port (IPv6 in brackets) or unix:/path. {1...4} is a range, so 10.9.0.{1...4}:9000 expands to four addresses.
+                                    maxLength: 80
+                                    not:
+                                      not:
+                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
+                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                    - message: IPv4 octets must be 0 to 255
+                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                    - message: a port must be a number from 1 to 65535
+                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                    - message: 'an address must not have more than one range: list several addresses instead'
+                                      rule: '!self.matches(''\\{.*\\{'')'
+                                    - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                    - message: must be a valid IPv6 address, as in [fd00::1]:9000
+                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                  maxItems: 16
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                dns:
+                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
+                                  nullable: true
+                                  properties:
+                                    groupBy:
+                                      description: |-
+                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
+                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
+                                        Defaults to `Address`.
+                                      enum:
+                                      - Address
+                                      - ReverseName
+                                      type: string
+                                    host:
+                                      description: DNS name to resolve.
+                                      maxLength: 253
+                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      type: string
+                                    port:
+                                      description: |-
+                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
+                                        port.
+                                      maximum: 65535.0
+                                      minimum: 1.0
+                                      type: integer
+                                    record:
+                                      description: |-
+                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
+                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
+                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
+                                      enum:
+                                      - Addresses
+                                      - Srv
+                                      type: string
+                                    refresh:
+                                      description: |-
+                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
+                                        to `5m`.
+                                      maxLength: 32
+                                      nullable: true
+                                      pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      type: string
+                                  required:
+                                  - host
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: 'port is required for address records, and must be left out with record: Srv'
+                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                                service:
+                                  description: The endpoints of a Kubernetes Service.
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      description: Name of the Service.
+                                      maxLength: 63
+                                      minLength: 1
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    namespace:
+                                      description: |-
+                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
+                                        allow access with the `sidecar.io/export-to` annotation.
+                                      maxLength: 63
+                                      minLength: 1
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    port:
+                                      anyOf:
+                                      - {}
+                                      - {}
+                                      description: Number or name of the Service port (not the target port).
+                                      maxLength: 63
+                                      maximum: 65535.0
+                                      minimum: 1.0
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      x-kubernetes-int-or-string: true
+                                  required:
+                                  - name
+                                  - port
+                                  type: object
+                                weight:
+                                  description: |-
+                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
+                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
+                                  maximum: 1000.0
+                                  minimum: 0.0
+                                  type: integer
+                              type: object
+                              x-kubernetes-validations:
+                              - message: exactly one of service, addresses and dns is required
+                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                            maxItems: 4
+                            minItems: 1
+                            type: array
+                            x-kubernetes-list-type: atomic
+                          name:
+                            description: Name of the site in logs and metrics.
+                            maxLength: 63
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            type: string
+                            x-kubernetes-validations:
+                            - message: '"all" is reserved for listeners without sites: choose another name'
+                              rule: self != 'all'
+                        required:
+                        - backends
+                        - name
+                        type: object
+                      maxItems: 8
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - name
+                      x-kubernetes-list-type: map
                     slowStart:
                       description: |-
                         Time over which a new or recovered backend ramps up from 10% to its full share of new connections.
@@ -5202,10 +5839,12 @@ spec:
                     rule: '!has(self.routes) || self.routes.all(r, r.serverNames.all(n, self.routes.exists_one(q, n in q.serverNames)))'
                   - message: 'health.udp is only for udp listeners: use http, postgres, mysql or redis, or a connect check'
                     rule: '!(has(self.health) && has(self.health.udp))'
-                  - message: backends or routes are required
-                    rule: 'has(self.routes) || has(self.service) || has(self.hostnames) || size((has(self.backends) ? self.backends : [])) > 0'
+                  - message: 'backends cannot be used with sites: move the backends into a site'
+                    rule: '!has(self.sites) || !(!has(self.backends) || has(self.backends)) || size((has(self.backends) ? self.backends : [])) == 0'
+                  - message: sites, backends or routes are required
+                    rule: 'has(self.routes) || has(self.sites) || has(self.service) || has(self.hostnames) || size((has(self.backends) ? self.backends : [])) > 0'
                   - message: backendTls.identity.accounts is required for backends given by addresses or dns
-                    rule: '!has(self.backendTls) || !has(self.backendTls.identity) || has(self.backendTls.identity.accounts) || (has(self.backends) ? self.backends : []).all(b, has(b.service))'
+                    rule: '!has(self.backendTls) || !has(self.backendTls.identity) || has(self.backendTls.identity.accounts) || (has(self.sites) ? self.sites.all(s, s.backends.all(b, has(b.service))) : (has(self.backends) ? self.backends : []).all(b, has(b.service)))'
                   - message: 'routes cannot be used with tls, backendTls, protocol or rebalance: remove these, or routes'
                     rule: '!has(self.routes) || !(has(self.tls) || has(self.backendTls) || has(self.protocol) || has(self.rebalance))'
                 maxItems: 16
@@ -5805,6 +6444,160 @@ spec:
                       x-kubernetes-validations:
                       - message: sessionTimeout must be longer than zero
                         rule: self.matches('[1-9]')
+                    sites:
+                      description: |-
+                        Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
+                        sessions. Set `health` too, so that the sidecar can tell when a site is down.
+                      items:
+                        description: A group of backends in the failover order of a TCP or UDP listener.
+                        properties:
+                          backends:
+                            description: Backend sources, balanced as one set.
+                            items:
+                              description: A source of backends. Exactly one of `service`, `addresses` and `dns` must be set.
+                              properties:
+                                addresses:
+                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
+                                  items:
+                                    description: ip:port (IPv6 in brackets) or unix:/path. {1...4} is a range, so 10.9.0.{1...4}:9000 expands to four addresses.
+                                    maxLength: 80
+                                    not:
+                                      not:
+                                        pattern: ^((((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})(\.((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\{(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.\.\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\})){3}|\[([0-9A-Fa-f]{0,4}:){2,8}([0-9A-Fa-f]{0,4}|(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\]):((6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})|\{(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\.\.\.(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3})\})|unix:/[-A-Za-z0-9._/@%+=]*(\{[0-9]{1,5}\.\.\.[0-9]{1,5}\})?[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=}])$
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: 'must be ip:port, as in 10.9.0.1:9000 or [fd00::1]:9000, or unix:/run/app.sock; for a host name, use dns: {host, port}'
+                                      rule: self.startsWith('unix:/') || self.startsWith('[') || self.find('.*:').findAll('[.]').size() >= 3
+                                    - message: IPv4 octets must be 0 to 255
+                                      rule: self.startsWith('[') || [self.find('.*:').findAll('\\d+')].all(n, n.size() < 4 || [n[0], n[1], n[2], n[3], n[n.size() - 1]].all(one, one.size() < 3 || (one.size() == 3 && one < '256')))
+                                    - message: a port must be a number from 1 to 65535
+                                      rule: '[self.find('':\\d+$'')].all(port, port != '':0'' && (port.size() < 6 || (port.size() == 6 && port <= '':65535'')))'
+                                    - message: 'an address must not have more than one range: list several addresses instead'
+                                      rule: '!self.matches(''\\{.*\\{'')'
+                                    - message: a range must be ascending, with the smaller number first as in {1...4}, and expand to at most 1024 addresses
+                                      rule: '[self.find(''\\{.*\\}'').findAll(''\\d+'')].all(n, n.size() != 1 && (n.size() != 2 || (self.contains(''...'') && int(n[0]) <= int(n[1]) && int(n[1]) - int(n[0]) < 1024)))'
+                                    - message: must be a valid IPv6 address, as in [fd00::1]:9000
+                                      rule: '!self.startsWith(''['') || [self.split('':'')].all(g, g.size() > 3 && (g[0] != ''['' || g[1] == '''') && (g[g.size() - 2] != '']'' || g[g.size() - 3] == '''') && [self.findAll(''::+'')].all(gaps, gaps.size() == 0 ? g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) == 9 : gaps.size() == 1 && gaps[0] == ''::'' && g.size() + (g[g.size() - 2].size() > 5 ? 1 : 0) <= (g[0] == ''['' || g[g.size() - 2] == '']'' ? 10 : 9)))'
+                                  maxItems: 16
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                dns:
+                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
+                                  nullable: true
+                                  properties:
+                                    groupBy:
+                                      description: |-
+                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
+                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
+                                        Defaults to `Address`.
+                                      enum:
+                                      - Address
+                                      - ReverseName
+                                      type: string
+                                    host:
+                                      description: DNS name to resolve.
+                                      maxLength: 253
+                                      pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
+                                      type: string
+                                    port:
+                                      description: |-
+                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
+                                        port.
+                                      maximum: 65535.0
+                                      minimum: 1.0
+                                      type: integer
+                                    record:
+                                      description: |-
+                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
+                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
+                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
+                                      enum:
+                                      - Addresses
+                                      - Srv
+                                      type: string
+                                    refresh:
+                                      description: |-
+                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
+                                        to `5m`.
+                                      maxLength: 32
+                                      nullable: true
+                                      pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                                      type: string
+                                  required:
+                                  - host
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: 'port is required for address records, and must be left out with record: Srv'
+                                    rule: has(self.port) != (has(self.record) && self.record == 'Srv')
+                                service:
+                                  description: The endpoints of a Kubernetes Service.
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      description: Name of the Service.
+                                      maxLength: 63
+                                      minLength: 1
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    namespace:
+                                      description: |-
+                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
+                                        allow access with the `sidecar.io/export-to` annotation.
+                                      maxLength: 63
+                                      minLength: 1
+                                      nullable: true
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    port:
+                                      anyOf:
+                                      - {}
+                                      - {}
+                                      description: Number or name of the Service port (not the target port).
+                                      maxLength: 63
+                                      maximum: 65535.0
+                                      minimum: 1.0
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      x-kubernetes-int-or-string: true
+                                  required:
+                                  - name
+                                  - port
+                                  type: object
+                                weight:
+                                  description: |-
+                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
+                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
+                                  maximum: 1000.0
+                                  minimum: 0.0
+                                  type: integer
+                              type: object
+                              x-kubernetes-validations:
+                              - message: exactly one of service, addresses and dns is required
+                                rule: '[has(self.service), has(self.addresses), has(self.dns)].exists_one(set, set)'
+                            maxItems: 4
+                            minItems: 1
+                            type: array
+                            x-kubernetes-list-type: atomic
+                          name:
+                            description: Name of the site in logs and metrics.
+                            maxLength: 63
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            type: string
+                            x-kubernetes-validations:
+                            - message: '"all" is reserved for listeners without sites: choose another name'
+                              rule: self != 'all'
+                        required:
+                        - backends
+                        - name
+                        type: object
+                      maxItems: 8
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - name
+                      x-kubernetes-list-type: map
                     trafficDistribution:
                       description: |-
                         Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
@@ -5824,8 +6617,10 @@ spec:
                     rule: '!has(self.service) || !(has(self.hostnames) || has(self.port))'
                   - message: port is required, unless service is set, which includes a port
                     rule: has(self.port) != has(self.service)
-                  - message: backends is required unless service or hostnames is set
-                    rule: has(self.backends) || has(self.service) || has(self.hostnames)
+                  - message: 'backends cannot be used with sites: move the backends into a site'
+                    rule: '!has(self.sites) || !has(self.backends) || size(self.backends) == 0'
+                  - message: sites or backends is required unless service or hostnames is set
+                    rule: has(self.backends) || has(self.sites) || has(self.service) || has(self.hostnames)
                   - message: 'health.postgres, health.mysql and health.redis are only for tcp listeners: use udp or http, or a connect check'
                     rule: '!has(self.health) || !(has(self.health.postgres) || has(self.health.mysql) || has(self.health.redis))'
                 maxItems: 16
@@ -5859,7 +6654,7 @@ spec:
             - message: 'injection.resources.limits.memory must be at least 32Mi more than kv.maxSize: raise the limit, or lower maxSize'
               rule: '!has(self.kv) || !has(self.injection.resources.limits.memory) || quantity(string(self.injection.resources.limits.memory)).compareTo(quantity(string(self.kv.maxSize)).add(quantity(''32Mi''))) >= 0'
             - message: 'a file sourced from a key requires the key-value store: kv must be set'
-              rule: '!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key))))'
+              rule: '!has(self.files) || has(self.kv) || self.files.items.all(i, !has(i.key) && (!has(i.template) || i.template.values.all(v, !has(v.key) && !has(v.prefix))))'
             - message: 'a listener must not use port 15472 or 15473, which the mesh needs: change the listener''s port'
               rule: '!has(self.mesh) || !has(self.http) || self.http.all(l, !has(l.port) || !(l.port in [15472, 15473]))'
             - message: 'a listener must not use port 15472 or 15473, which the mesh needs: change the listener''s port'
