@@ -12,8 +12,7 @@ const DEFAULT_MAX_AGE_SECS: u32 = 5;
 pub const CORS_ORIGIN_PATTERN: &str =
     r"^(\*|https?://((\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(:[0-9]{1,5})?)$";
 
-/// Answers CORS preflight requests, and replaces the CORS headers of other responses. Requests without an
-/// `Origin` header are not affected.
+/// Answers CORS preflight requests, and replaces the CORS headers of other responses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Cors {

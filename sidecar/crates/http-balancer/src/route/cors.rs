@@ -67,28 +67,27 @@ impl CorsPolicy {
         Some(LocalReply { extra_headers: lines, ..LocalReply::ok(TEXT_CONTENT_TYPE, String::new()) })
     }
 
-    /// Replaces the CORS headers of a backend's response to a cross-origin request.
+    /// Replaces the CORS headers of a backend's response. This applies even without an `Origin`, because a
+    /// cache could reuse the response for a request that has one.
     pub(super) fn edit_response(&self, request: &RequestHead, response: &mut ResponseHead) {
         let names = || join(response.fields.end_to_end().map(|(name, _)| name));
-        if let Some(lines) = self.response_lines(request, names) {
-            response.edit_headers(&REPLACED_HEADERS.map(str::to_owned), lines.as_bytes());
-        }
+        let lines = self.response_lines(request, names);
+        response.edit_headers(&REPLACED_HEADERS.map(str::to_owned), lines.as_bytes());
     }
 
     /// Adds the CORS headers to a redirect or an error, so that scripts can read it.
     pub(crate) fn edit_local_reply(&self, request: &RequestHead, reply: &mut LocalReply) {
-        reply.extra_headers.extend(self.response_lines(request, String::new));
+        reply.extra_headers.push_str(&self.response_lines(request, String::new));
     }
 
-    /// Returns `None` if the request has no `Origin`. `header_names` lists the headers of the response.
-    fn response_lines(&self, request: &RequestHead, header_names: impl FnOnce() -> String) -> Option<String> {
-        request.fields.get("origin")?;
+    /// `header_names` lists the headers of the response.
+    fn response_lines(&self, request: &RequestHead, header_names: impl FnOnce() -> String) -> String {
         let mut lines = "Vary: Origin\r\n".to_owned();
         if let Some(origin) = self.allowed_origin(request) {
             self.write_origin(origin, &mut lines);
             self.write_exposed_headers(header_names, &mut lines);
         }
-        Some(lines)
+        lines
     }
 
     fn allowed_origin<'a>(&self, request: &'a RequestHead) -> Option<&'a str> {

@@ -138,11 +138,11 @@ async fn cors_replaces_backend_headers() {
         ("GET /", "Origin: https://shop.example\r\n", vec![allowed]),
         ("GET /down", "Origin: https://shop.example\r\n", vec![allowed]),
         ("GET /", "Origin: https://other.test\r\n", vec![]),
-        ("GET /", "", vec!["Access-Control-Allow-Origin: *"]),
+        ("GET /", "", vec![]),
     ] {
         let response = request(&sidecar, line, headers).await;
         assert_eq!(lines_with_prefix(&response, "Access-"), expected, "{line} {headers}");
-        assert_eq!(response.header("Vary"), (!headers.is_empty()).then_some("Origin"));
+        assert_eq!(response.header("Vary"), Some("Origin"));
     }
 }
 
