@@ -12,8 +12,9 @@ const BACKOFF_MULTIPLIER: i64 = 3;
 const MAX_BACKOFF_SECS: i64 = 12 * 3600;
 /// Upper bound on a CA's `Retry-After`, which may exceed the maximum backoff.
 const MAX_RETRY_AFTER_SECS: i64 = 7 * 24 * 3600;
-/// Number of failed variants of the settings that are remembered per CA.
-const MAX_FAILED_SETTINGS: usize = 8;
+/// Number of failed variants of the settings that are remembered per CA. Further variants do not end the
+/// backoff.
+const MAX_FAILED_SETTINGS: usize = 64;
 
 /// Minimum time between two renewals for one host, even if the CA suggests renewing sooner. For short-lived
 /// certificates, a third of the lifetime is used if that is shorter.
@@ -118,15 +119,14 @@ impl OrderHistory {
     /// backoff ends. Failures that an older sidecar recorded are attributed to these settings.
     pub(super) fn record_settings(&mut self, directory: &HttpUrl, fingerprint: &str) {
         let orders = self.authorities.entry(directory.as_str().to_owned()).or_default();
-        if orders.tried_settings.iter().any(|tried| tried == fingerprint) {
+        if orders.tried_settings.len() >= MAX_FAILED_SETTINGS
+            || orders.tried_settings.iter().any(|tried| tried == fingerprint)
+        {
             return;
         }
         if !orders.tried_settings.is_empty() {
             orders.failures = 0;
             orders.next_order = orders.next_order.min(orders.retry_after_end);
-        }
-        if orders.tried_settings.len() == MAX_FAILED_SETTINGS {
-            orders.tried_settings.remove(0);
         }
         orders.tried_settings.push(fingerprint.to_owned());
     }
@@ -142,7 +142,9 @@ impl OrderHistory {
         let latest = now + (remaining / 2).max(min_delay).min(remaining);
         let is_in_effect = |orders: &&mut CaOrderState| orders.next_order - now <= MAX_RETRY_AFTER_SECS;
         for orders in self.authorities.values_mut().filter(is_in_effect) {
-            orders.next_order = orders.next_order.min(latest);
+            // The CA's own delay is kept if it ends in time.
+            let requested = if orders.retry_after_end < not_after { orders.retry_after_end } else { 0 };
+            orders.next_order = orders.next_order.min(latest.max(requested));
         }
     }
 
@@ -370,6 +372,9 @@ mod tests {
     #[test]
     fn only_untried_settings_end_backoff() {
         assert_eq!(failed_orders(&["a", "b"], (0, 0), 3600), [0, 0, 120, 480, 1560]);
+        let many: Vec<String> = (0..2 * MAX_FAILED_SETTINGS).map(|index| index.to_string()).collect();
+        let orders = failed_orders(&many.iter().map(String::as_str).collect::<Vec<_>>(), (0, 0), 100);
+        assert_eq!(orders, [0; MAX_FAILED_SETTINGS]);
     }
 
     #[test]
