@@ -136,7 +136,8 @@ fn apply_filter_with_size_limit(
 fn with_input_as_json_text(filter: &str, args: &[Value]) -> Result<Vec<Value>, Error> {
     let mut args = args.to_vec();
     match (filter, args.first_mut()) {
-        ("tojson" | "pprint", _) | (_, None) => {}
+        // Existing templates use `replace` to convert `True` and `None` themselves.
+        ("tojson" | "pprint" | "replace", _) | (_, None) => {}
         ("join", Some(items)) if matches!(items.kind(), ValueKind::Seq | ValueKind::Iterable) => {
             let texts = items.try_iter()?.map(|item| to_json_text(&item));
             *items = texts.collect::<Result<Vec<_>, _>>()?.into();
