@@ -323,7 +323,8 @@ FLAGS = [
     Setup(
         "response-token",
         VERIFIED,
-        f"{OIDC} --set-authorization-header --pass-user-headers=false --pass-basic-auth=false",
+        f"{OIDC} --set-authorization-header --pass-authorization-header --pass-user-headers=false"
+        " --pass-basic-auth=false",
         issuer=ISSUER,
         probes=[Probe("/", 200, "ada")],
     ),

@@ -539,7 +539,7 @@ pub(in crate::command) struct LoginArgs {
     #[arg(long, env = "OAUTH2_PROXY_PASS_AUTHORIZATION_HEADER")]
     pub(super) pass_authorization_header: bool,
 
-    /// Send the ID token in the Authorization header of responses
+    /// Send the ID token in the Authorization header of responses, and to the application
     #[arg(long, env = "OAUTH2_PROXY_SET_AUTHORIZATION_HEADER")]
     pub(super) set_authorization_header: bool,
 

@@ -69,7 +69,9 @@ pub(super) fn build_authentication(
         refresh: session_duration(arguments.cookie_refresh),
         redirect_hosts: redirect_hosts(arguments)?,
         forward_access_token: arguments.pass_access_token,
-        forward_id_token: arguments.pass_authorization_header,
+        // Unlike in oauth2-proxy, --set-authorization-header also forwards the token. Applications rely on it.
+        forward_id_token: arguments.pass_authorization_header
+            || arguments.set_authorization_header && arguments.basic_auth_password.is_none(),
         tls: provider_tls(arguments, secrets),
         ..Oidc::new(issuer, client)
     };

@@ -48,9 +48,12 @@ impl RoutePatterns {
         let request = context.request;
         let is_exempt = |target: &[u8]| {
             unambiguous_path(target).is_some_and(|path| {
+                // Some servers end the path at one of these bytes, so both readings must be exempt.
+                let short = path.split(|byte| b";#?".contains(byte)).next().unwrap_or_default();
                 self.skipped.iter().any(|(route, regex)| {
                     route.method.as_ref().is_none_or(|method| method.as_bytes() == request.method())
                         && regex.is_match(&path) != route.negate
+                        && (short.len() == path.len() || !route.negate && regex.is_match(short))
                 })
             })
         };
@@ -99,8 +102,9 @@ fn unambiguous_path(target: &[u8]) -> Option<Vec<u8>> {
     let is_ambiguous = !path.starts_with(b"/")
         || slashes(&path) != slashes(encoded)
         || memchr::memmem::find(&path, b"//").is_some()
-        || path.iter().any(|byte| byte.is_ascii_control() || b";\\#?%".contains(byte))
-        || path.split(|byte| *byte == b'/').any(|segment| matches!(segment, b"." | b".."));
+        || encoded.contains(&b'#')
+        || path.iter().any(|byte| byte.is_ascii_control() || b"\\%".contains(byte))
+        || path.split(|byte| b"/;#?".contains(byte)).any(|segment| matches!(segment, b"." | b".."));
     (!is_ambiguous).then_some(path)
 }
 
@@ -112,7 +116,7 @@ mod tests {
     fn rejects_ambiguous_paths() {
         assert_eq!(unambiguous_path(b"/%70ublic/a%20b?c=//"), Some(b"/public/a b".to_vec()));
         for target in
-            ["*", "//a", "/a/../b", "/a/%2e", "/a%2Fb", "/a;b", "/a%5Cb", "/a%2561", "/a%0A", "/a#b"]
+            ["*", "//a", "/a/../b", "/a/%2e", "/a%2Fb", "/a/..;/b", "/a%5Cb", "/a%2561", "/a%0A", "/a#b"]
         {
             assert_eq!(unambiguous_path(target.as_bytes()), None, "{target}");
         }
