@@ -37,7 +37,7 @@ pub(super) use self::{
     exchange::UpstreamExchange,
     forward::{ForwardError, ResumeContext, UpstreamRequest, forward},
     pinned::PinnedConnection,
-    resume::{ResumePlan, body_range},
+    resume::{ResumePlan, body_range, can_use_if_match},
 };
 use super::{
     metrics::{BackendCounters, LimitViolationReporter, ProtectiveLimit},

@@ -151,7 +151,7 @@ impl ContentRange {
 /// Returns `true` if `If-Match` can ensure that the resumed response is for the same object version. The
 /// request must have no `If-Range`, and must either have `If-Match` or allow it to be added without breaking
 /// a signature.
-fn can_use_if_match(request: &RequestHead) -> bool {
+pub(crate) fn can_use_if_match(request: &RequestHead) -> bool {
     let fields = &request.fields;
     fields.get("if-range").is_none()
         && (fields.get("if-match").is_some() || !request.signature().covers(b"if-match"))

@@ -14,6 +14,7 @@ use std::{
 };
 
 use futures::{FutureExt, future::BoxFuture};
+use rustix::io::Errno;
 use tokio::time::timeout;
 
 use super::{
@@ -152,9 +153,14 @@ impl DiskRead {
                 self.advance(count);
                 Ok(Ok(count))
             }
-            Err(error @ (rustix::io::Errno::IO | rustix::io::Errno::INVAL | rustix::io::Errno::STALE)) => {
-                Ok(Err(self.fail(&error.into())))
-            }
+            Err(
+                error @ (Errno::IO
+                | Errno::INVAL
+                | Errno::STALE
+                | Errno::UCLEAN
+                | Errno::BADMSG
+                | Errno::REMOTEIO),
+            ) => Ok(Err(self.fail(&error.into()))),
             Err(error) => Err(error.into()),
         }
     }

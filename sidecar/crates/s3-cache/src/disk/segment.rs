@@ -91,6 +91,15 @@ impl Segment {
         Ok(epoch)
     }
 
+    /// Frees the blocks that XFS preallocates past the end of the file, because the kubelet counts them.
+    pub(super) fn trim(&self) -> io::Result<()> {
+        let _guard = self.stamp_lock.lock();
+        self.refresh_epoch_while_locked()?;
+        self.file.set_len(self.file.metadata()?.len())?;
+        self.known_stamp.store(stamp(&self.file.metadata()?), SeqCst);
+        Ok(())
+    }
+
     /// Starts a new epoch if another process has modified the file, and returns the current one. Fails with
     /// `NotFound` if the file was deleted.
     pub(super) fn refresh_epoch(&self) -> io::Result<u32> {

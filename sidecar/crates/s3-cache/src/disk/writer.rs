@@ -376,6 +376,9 @@ impl Writer {
         self.save_index();
         self.is_index_outdated = false;
         self.active_objects.clear();
+        if let Some(Err(error)) = self.active.as_ref().map(|active| active.segment.trim()) {
+            tracing::debug!(%error, "failed to trim a cache segment");
+        }
         match self.active.take() {
             Some(active) if active.objects.is_empty() => self.discard(&active),
             active => self.sealed.extend(active),

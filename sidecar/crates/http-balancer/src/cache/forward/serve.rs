@@ -204,7 +204,7 @@ impl CacheForwarder<'_> {
 
     /// Returns `true` if a backend can supply the rest of a body that breaks off.
     fn can_resume(&self, record: &ObjectRecord) -> bool {
-        record.version.is_strong && self.request().fields.get("if-range").is_none()
+        record.version.is_strong && crate::upstream::can_use_if_match(self.request())
     }
 
     fn start_bucket_read(&self, record: &Arc<ObjectRecord>) -> Option<PendingRead> {
