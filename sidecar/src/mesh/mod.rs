@@ -97,12 +97,12 @@ impl Mesh {
 
     /// Applies a new directory and new access rules. Without `config`, the pod's traffic is passed through
     /// and its tunnel stays open, because other sidecars never downgrade a pod.
-    pub(crate) fn apply(&mut self, config: Option<&Arc<config::Mesh>>, discovery: &mut Discovery) {
+    pub(crate) fn apply(&mut self, config: Option<&config::Mesh>, discovery: &mut Discovery) {
         // The operator keeps the mesh while such a pod exists, so this configuration is out of date.
         if config.is_none() && self.state.options.capture == MeshCapture::Filtered {
             return;
         }
-        let config = config.cloned().unwrap_or_default();
+        let config = Arc::new(config.cloned().unwrap_or_default());
         let previous = self.state.directory();
         let directory = Arc::new(Directory::new(config, self.state.options.capture, discovery, &previous));
         self.listeners.apply(&directory, discovery);

@@ -1,7 +1,7 @@
 //! The control loop, which validates, applies and persists configuration updates. An update that is rejected
 //! changes nothing.
 
-use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::HashMap, mem, net::SocketAddr, panic, sync::Arc, thread, time::Duration};
 
 use crds::admin::{self, RejectedConfiguration};
 use futures::future::OptionFuture;
@@ -36,6 +36,9 @@ use crate::{
     identity,
     mesh::Mesh,
 };
+
+/// As large as the stack of a main thread.
+const PARSER_STACK_SIZE: usize = 8 << 20;
 
 /// How long startup waits for the first backend discovery results after the listeners have been opened.
 const INITIAL_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -152,6 +155,7 @@ impl ControlLoop {
     ) -> Result<&'static str, String> {
         let mut heartbeat = time::interval(SidecarHealth::HEARTBEAT_INTERVAL);
         let mut leaving = false;
+        let mut has_reloaded = false;
         loop {
             tokio::select! {
                 signal = signals.next() => return Ok(signal),
@@ -159,8 +163,15 @@ impl ControlLoop {
                     self.health.record_heartbeat();
                     self.update_health();
                     self.retry_listeners().await;
+                    // A reload briefly takes many times the size of the configuration.
+                    if mem::take(&mut has_reloaded) {
+                        sidecar_net::release_free_memory();
+                    }
                 }
-                Some(update) = updates.recv() => self.handle_update(update).await,
+                Some(update) = updates.recv() => {
+                    self.handle_update(update).await;
+                    has_reloaded = true;
+                }
                 Some(event) = OptionFuture::from(self.mesh.as_ref().map(Mesh::next_event)) => {
                     if let Some(mesh) = &mut self.mesh {
                         mesh.handle_event(event, &mut self.discovery, &self.workers);
@@ -246,7 +257,7 @@ impl ControlLoop {
             self.publish_config_status();
             return self.metrics.record_config_applied(None, self.failed_listeners.is_empty());
         }
-        let loaded = match load(&document.bytes, self.admin_address) {
+        let loaded = match on_new_thread(|| load(&document.bytes, self.admin_address)) {
             Ok(loaded) => loaded,
             Err(rejected) => {
                 return self.reject_config(origin, document, &rejected.problems);
@@ -271,8 +282,10 @@ impl ControlLoop {
         self.discovery.set_relay_url(config.identity().and_then(|identity| identity.relay.as_ref()));
         self.identity.configure(config.identity(), config.needs_identity() || self.mesh.is_some());
         if let Some(mesh) = &mut self.mesh {
-            mesh.apply(config.mesh(), &mut self.discovery);
+            mesh.apply(config.mesh().map(Arc::as_ref), &mut self.discovery);
         }
+        // The mesh has made its own copy, so the parser's memory pages can be released.
+        let config = config.without_mesh();
         let failures = self.listeners.apply(&config, &mut self.discovery, &self.workers).await;
         if !failures.is_empty() && self.active_config.is_none() && self.config_input.is_required() {
             let reasons: Vec<String> = failures.into_iter().map(|failures| failures.reason).collect();
@@ -528,4 +541,15 @@ fn ignore_mesh(config: RuntimeConfig) -> RuntimeConfig {
         tracing::warn!("the mesh section has no effect; start the sidecar with --mesh");
     }
     config.without_mesh()
+}
+
+/// Runs `work` on a thread of its own if one can be started. The allocator gives each thread separate pages, so
+/// the temporary values of `work` do not leave holes between this thread's long-lived ones.
+fn on_new_thread<T: Send>(work: impl Fn() -> T + Sync) -> T {
+    thread::scope(|scope| {
+        match thread::Builder::new().stack_size(PARSER_STACK_SIZE).spawn_scoped(scope, &work) {
+            Ok(thread) => thread.join().unwrap_or_else(|payload| panic::resume_unwind(payload)),
+            Err(_) => work(),
+        }
+    })
 }

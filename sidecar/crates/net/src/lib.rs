@@ -40,6 +40,7 @@ pub mod weak_map;
 mod workers;
 
 pub use crate::system::datagrams;
+pub use crate::system::memory::release_free_memory;
 pub use crate::system::options;
 pub use accept::{AcceptedConnection, ConnectionPermit, maybe_accept_tls};
 pub use alpn::{NegotiatedProtocol, alpn_protocols, negotiated_protocol};

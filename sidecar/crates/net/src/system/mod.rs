@@ -4,5 +4,6 @@
 
 pub mod datagrams;
 pub(crate) mod lease;
+pub(crate) mod memory;
 pub mod options;
 pub(crate) mod readiness;
