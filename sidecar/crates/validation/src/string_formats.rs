@@ -40,6 +40,9 @@ pub(super) fn validator_for(schema: &Value) -> Option<StringValidator> {
             (schema_pattern::<ServerNamePattern>(), validate_parsed::<ServerNamePattern>),
             (schema_pattern::<StatusRange>(), validate_parsed::<StatusRange>),
             (Some("^/[!-~]*$".to_owned()), validate_request_path),
+            (Some("^/[!-:<-~]*$".to_owned()), validate_cookie_path),
+            (Some("^(/[A-Za-z0-9._~-]+)+$".to_owned()), validate_login_prefix),
+            (Some(r"^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$".to_owned()), validate_account_name),
             (Some(ROLE_ARN_PATTERN.to_owned()), validate_role_arn),
             (Some(ROUTE_PATH_PATTERN.to_owned()), validate_route_path),
             (Some(AWS_NAME_PATTERN.to_owned()), validate_aws_name),
@@ -95,6 +98,30 @@ fn validate_route_path(text: &str) -> Result<(), (String, String)> {
         return Err((message, "remove the query and fragment".to_owned()));
     }
     Ok(())
+}
+
+fn validate_cookie_path(text: &str) -> Result<(), (String, String)> {
+    validate_request_path(text)?;
+    let problem = || (format!("{text:?} is not a valid cookie path"), "remove the semicolon".to_owned());
+    if text.contains(';') { Err(problem()) } else { Ok(()) }
+}
+
+fn validate_login_prefix(text: &str) -> Result<(), (String, String)> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._~-".contains(&byte);
+    let is_segment = |segment: &str| !segment.is_empty() && segment.bytes().all(is_allowed);
+    if text.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment)) {
+        return Ok(());
+    }
+    let message = format!("{text:?} is not a valid path prefix");
+    Err((message, "use a path without a trailing slash or special characters, such as /oauth2".to_owned()))
+}
+
+fn validate_account_name(text: &str) -> Result<(), (String, String)> {
+    if text == "*" || crds::names::is_valid_object_name(text) {
+        return Ok(());
+    }
+    let message = format!("{text:?} is not a valid ServiceAccount name");
+    Err((message, "use a name without its namespace, or * for all accounts".to_owned()))
 }
 
 fn validate_aws_name(text: &str) -> Result<(), (String, String)> {
