@@ -19,7 +19,12 @@ const EXAMPLE_JWK: &str =
     r#"{"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}"#;
 
 /// Metrics that need a peer or a Service, which this test does not have.
-const CLUSTER_ONLY_METRICS: [&str; 4] = [
+const CLUSTER_ONLY_METRICS: [&str; 9] = [
+    "sidecar_mesh_requests",
+    "sidecar_mesh_failures",
+    "sidecar_mesh_denied",
+    "sidecar_mesh_open_connections",
+    "sidecar_mesh_request_duration_seconds",
     "sidecar_kv_staleness_seconds",
     "sidecar_http_backend_pod",
     "sidecar_tcp_backend_pod",
@@ -57,13 +62,12 @@ fn reference_matches_exported_metrics() {
     let keys = sidecar.config_path().with_file_name("keys");
     std::fs::write(&keys, "0123456789abcdef").unwrap();
     let files = tls_fixture("p256");
+    let sites =
+        format!("sites: [{{name: s, backends: [{{addresses: [\"{}\", \"{down}\"]}}]}}]", backend.address);
     let l4 = format!(
-        "tcp: [{{name: db, port: {}, backends: [{{addresses: [\"{}\", \"{down}\"]}}]}}]\n\
-         udp: [{{name: names, port: {}, health: {{}}, backends: [{{addresses: [\"{}\", \"{down}\"]}}]}}]\n",
+        "tcp: [{{name: db, port: {}, {sites}}}]\nudp: [{{name: names, port: {}, health: {{}}, {sites}}}]\n",
         free_port(),
-        backend.address,
         free_port(),
-        backend.address
     );
     let http = config_with_http_listeners(&[
         http_listener_yaml("plain", plain, &[backend.address, down])
@@ -74,6 +78,12 @@ fn reference_matches_exported_metrics() {
         http_listener_yaml("secure", secure, &[backend.address])
             + &format!("  tls: {{certificateFile: {files}.crt, keyFile: {files}.key}}\n")
             + &format!("  authentication: {{jwt: {{issuer: a, jwks: {{file: {}}}}}}}\n", jwks_path.display()),
+        http_listener_yaml("login", free_port(), &[backend.address])
+            + &format!(
+                "  authentication: {{oidc: {{issuer: \"https://{down}\", clientIdFile: {file}, \
+                 clientSecretFile: {file}, cookieSecretFile: {file}}}}}\n",
+                file = keys.display()
+            ),
     ]);
     let directory = jwks_path.parent().unwrap().display();
     let copy = format!(

@@ -254,6 +254,7 @@ fn config_changes_drop_no_requests() {
         ("drainTimeout", json!("5s")),
         ("files", json!({"directory": "/nowhere", "items": []})),
         ("identity", json!({"trustDomain": "example.org"})),
+        ("mesh", json!({})),
         ("tcp", json!([{"name": "db", "port": free_port(), "backends": [{"addresses": [one.address]}]}])),
         ("udp", json!([{"name": "names", "port": free_port(), "backends": [{"addresses": [one.address]}]}])),
     ] {
@@ -279,6 +280,6 @@ fn config_changes_drop_no_requests() {
     // `onlyByRoute` is excluded because, without routes, such a site serves no requests.
     let site_fields = schema_fields::<Site>(&["name", "onlyByRoute"]);
     assert_eq!(site_changed, site_fields, "every site field should be covered");
-    let all = ["awsCredentials", "drainTimeout", "files", "http", "identity", "tcp", "udp"];
+    let all = ["awsCredentials", "drainTimeout", "files", "http", "identity", "mesh", "tcp", "udp"];
     assert_eq!(schema_fields::<SidecarConfig>(&["kv", "policy"]), all.map(str::to_owned).into());
 }

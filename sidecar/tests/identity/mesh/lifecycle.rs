@@ -49,6 +49,7 @@ fn terminating_pod_asks_clients_to_disconnect() {
     // As with a headless Service, the client's sidecar only relays bytes.
     service.entry["ports"][0]["protocol"] = json!("Opaque");
     let mut declared = TestService::new("cart", &[]);
+    declared.entry["headless"] = json!(true);
     declared.entry["ports"][0] = json!({"port": 80, "protocol": "Http"});
     let application: SocketAddr =
         serde_json::from_value(service.entry["ports"][0]["backends"][0]["addresses"][0].clone()).unwrap();

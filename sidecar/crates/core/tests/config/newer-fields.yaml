@@ -1,6 +1,6 @@
 # What a newer operator may write: reported, not fatal.
 policy: {namespace: analytics, name: data, generation: 4}
-mesh: {}
+fabric: {}
 http:
 - name: minio
   port: 9000

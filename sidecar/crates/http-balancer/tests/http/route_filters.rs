@@ -40,7 +40,7 @@ async fn canary_cookie_pins_client() {
     while seen.len() < 2 {
         let response = sidecar.get("/").await;
         let expected = (response.text() == "two").then_some("canary=xyz; Max-Age=60");
-        assert_eq!(response.header("Set-Cookie"), expected);
+        assert_eq!(response.header("set-cookie"), expected);
         seen.insert(response.text());
     }
     assert_eq!(request(&sidecar, "GET /", "Cookie: a=b; canary=xyz\r\n").await.text(), "two");
@@ -59,10 +59,10 @@ async fn backend_filters_apply_after_route_filters() {
     assert_eq!(request(&sidecar, "GET /old", "X-Level: client\r\n").await.text(), "one");
     let received = &one.requests()[0];
     assert_eq!(
-        (received.start_line.as_str(), received.header("Host")),
+        (received.start_line.as_str(), received.header("host")),
         ("GET /new HTTP/1.1", Some("b.example"))
     );
-    assert_eq!(lines_with_prefix(received, "X-Level"), ["X-Level: backend"]);
+    assert_eq!(lines_with_prefix(received, "x-level"), ["x-level: backend"]);
     wait_until("the mirrored request", || two.requests().len() == 1).await;
 }
 
@@ -108,17 +108,17 @@ async fn cors_answers_preflight() {
     let allowed =
         request(&sidecar, "OPTIONS /", &format!("Origin: https://shop.example\r\n{PREFLIGHT}")).await;
     assert_eq!(
-        lines_with_prefix(&allowed, "Access-"),
+        lines_with_prefix(&allowed, "access-"),
         [
-            "Access-Control-Allow-Origin: https://shop.example",
-            "Access-Control-Allow-Methods: PUT, DELETE",
-            "Access-Control-Allow-Headers: x-a",
-            "Access-Control-Max-Age: 5",
+            "access-control-allow-origin: https://shop.example",
+            "access-control-allow-methods: PUT, DELETE",
+            "access-control-allow-headers: x-a",
+            "access-control-max-age: 5",
         ]
     );
     let denied = request(&sidecar, "OPTIONS /", &format!("Origin: https://other.test\r\n{PREFLIGHT}")).await;
     assert_eq!(
-        (allowed.status(), denied.status(), lines_with_prefix(&denied, "Access-")),
+        (allowed.status(), denied.status(), lines_with_prefix(&denied, "access-")),
         (200, 200, vec![])
     );
     assert!(backend.requests().is_empty());
@@ -133,7 +133,7 @@ async fn cors_answers_preflight() {
 #[tokio::test]
 async fn cors_replaces_backend_headers() {
     let (sidecar, _backend) = start_with_cors(json!({"allowOrigins": ["https://shop.example"]})).await;
-    let allowed = "Access-Control-Allow-Origin: https://shop.example";
+    let allowed = "access-control-allow-origin: https://shop.example";
     for (line, headers, expected) in [
         ("GET /", "Origin: https://shop.example\r\n", vec![allowed]),
         ("GET /down", "Origin: https://shop.example\r\n", vec![allowed]),
@@ -141,8 +141,8 @@ async fn cors_replaces_backend_headers() {
         ("GET /", "", vec![]),
     ] {
         let response = request(&sidecar, line, headers).await;
-        assert_eq!(lines_with_prefix(&response, "Access-"), expected, "{line} {headers}");
-        assert_eq!(response.header("Vary"), Some("Origin"));
+        assert_eq!(lines_with_prefix(&response, "access-"), expected, "{line} {headers}");
+        assert_eq!(response.header("vary"), Some("Origin"));
     }
 }
 
@@ -155,13 +155,13 @@ async fn cors_with_credentials_sends_no_wildcard() {
     let (sidecar, _backend) = start_with_cors(cors).await;
     let preflight = request(&sidecar, "OPTIONS /", &format!("Origin: http://a.test\r\n{PREFLIGHT}")).await;
     for (name, expected) in
-        [("Origin", "http://a.test"), ("Credentials", "true"), ("Methods", "PUT"), ("Headers", "x-a, x-b")]
+        [("origin", "http://a.test"), ("credentials", "true"), ("methods", "PUT"), ("headers", "x-a, x-b")]
     {
-        assert_eq!(preflight.header(&format!("Access-Control-Allow-{name}")), Some(expected));
+        assert_eq!(preflight.header(&format!("access-control-allow-{name}")), Some(expected));
     }
     let response = request(&sidecar, "GET /", "Origin: http://a.test\r\n").await;
     assert!(
-        response.header("Access-Control-Expose-Headers").unwrap().contains("X-Id"),
+        response.header("access-control-expose-headers").unwrap().contains("X-Id"),
         "{:?}",
         response.headers
     );

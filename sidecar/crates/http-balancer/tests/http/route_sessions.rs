@@ -27,7 +27,7 @@ fn split_route(weights: [u32; 2]) -> Value {
 /// Sends a request, and returns the name of its backend and the `Cookie` line for a new session, if any.
 async fn visit(sidecar: &TestSidecar, cookie: &str) -> (String, Option<String>) {
     let response = request(sidecar, "GET /", cookie).await;
-    let new_cookie = response.header("Set-Cookie").and_then(|value| value.split(';').next());
+    let new_cookie = response.header("set-cookie").and_then(|value| value.split(';').next());
     (response.text(), new_cookie.map(|cookie| format!("Cookie: other=1; {cookie}\r\n")))
 }
 
@@ -72,7 +72,7 @@ async fn permanent_cookie_has_max_age() {
     let session = json!({"absoluteTimeout": "1h", "cookieConfig": {"lifetimeType": "Permanent"}});
     let sidecar = start(&backends, json!({"name": "all", "sessionPersistence": session})).await;
     let response = sidecar.get("/").await;
-    let cookie = response.header("Set-Cookie").unwrap();
+    let cookie = response.header("set-cookie").unwrap();
     assert!(cookie.ends_with("; Path=/; Max-Age=3600; HttpOnly; SameSite=Lax"), "{cookie}");
 }
 
@@ -82,7 +82,7 @@ async fn header_carries_session() {
     let session = json!({"type": "Header", "sessionName": "X-Session"});
     let sidecar = start(&backends, json!({"name": "all", "sessionPersistence": session})).await;
     let first = sidecar.get("/").await;
-    let header = format!("X-Session: {}\r\n", first.header("X-Session").unwrap());
+    let header = format!("X-Session: {}\r\n", first.header("x-session").unwrap());
     for _ in 0..4 {
         assert_eq!(request(&sidecar, "GET /", &header).await.text(), first.text());
     }
