@@ -26,7 +26,25 @@ CLIENT_SECRET = "secret"
 FEDERATED_TOKEN = "federated-token"
 GITHUB_ADMIN_TOKEN = "admin-token"
 
-DOMAINS = ["example.com", "googleapis.com", "google.com", "github.com", "gitlab.com", "bitbucket.org", "digitalocean.com", "facebook.com", "linkedin.com", "login.gov", "int.identitysandbox.gov", "sr.ht", "microsoftonline.com", "microsoft.com", "windows.net", "okta.com", "sso.duosecurity.com"]
+DOMAINS = [
+    "example.com",
+    "googleapis.com",
+    "google.com",
+    "github.com",
+    "gitlab.com",
+    "bitbucket.org",
+    "digitalocean.com",
+    "facebook.com",
+    "linkedin.com",
+    "login.gov",
+    "int.identitysandbox.gov",
+    "sr.ht",
+    "microsoftonline.com",
+    "microsoft.com",
+    "windows.net",
+    "okta.com",
+    "sso.duosecurity.com",
+]
 
 Json = dict[str, Any]
 
