@@ -14,7 +14,7 @@ use crate::{acme, identity, mesh};
 const INTRODUCTION: &str = "Metrics are served at `/metrics` on port 15470 of each injected pod, and on `--admin-address` of a standalone sidecar. Listeners
 and sites are labeled with their configured names, and backends with their addresses. A backend's series are removed along
 with the backend, so cardinality is bounded by the number of current backends. Backends of a TCP listener's route also have a
-`route` label.";
+`route` label, and backends of a TCP or UDP listener with `sites` have a `site` label.";
 
 /// Renders the sidecar's section of the metrics reference.
 pub fn render_metrics_reference() -> String {

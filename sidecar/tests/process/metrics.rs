@@ -118,7 +118,12 @@ fn reference_matches_exported_metrics() {
         let metric = metric.unwrap_or_else(|| panic!("{name} is missing from the reference"));
         assert!(!series.is_empty(), "{name} has no series, so its labels cannot be checked");
         for labels in series {
-            assert_eq!(labels, &metric.labels.iter().copied().collect(), "{name}");
+            let mut expected: BTreeSet<_> = metric.labels.iter().copied().collect();
+            // The reference mentions this label once, in its introduction.
+            if !name.starts_with("sidecar_http_") && expected.contains("backend") {
+                expected.insert("site");
+            }
+            assert_eq!(labels, &expected, "{name}");
         }
     }
     let names: BTreeSet<_> = exported.iter().map(|(name, _)| *name).collect();
