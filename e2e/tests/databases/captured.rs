@@ -85,19 +85,19 @@ const REDIRECTIONS: [&str; 3] =
 const EXPECTED_RULESET: &str = "\
 table ip other {
 }
+table ip6 sidecar {
+	chain output {
+		type nat hook output priority -100; policy accept;
+		meta skgid 0 accept
+		ip6 daddr fd96::10 tcp dport 6379 dnat to [::1]:15480
+	}
+}
 table ip sidecar {
 	chain output {
 		type nat hook output priority -100; policy accept;
 		meta skgid 0 accept
 		ip daddr 10.96.0.10 tcp dport 6379 dnat to 127.80.0.1:15480
 		ip daddr 10.96.0.10 udp dport 53 dnat to 127.80.0.2:15481
-	}
-}
-table ip6 sidecar {
-	chain output {
-		type nat hook output priority -100; policy accept;
-		meta skgid 0 accept
-		ip6 daddr fd96::10 tcp dport 6379 dnat to [::1]:15480
 	}
 }";
 
