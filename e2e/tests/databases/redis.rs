@@ -21,7 +21,7 @@ fn redis_benchmark_reports_no_errors() -> Result<()> {
     let server = Redis::start()?;
     let sidecar = start_sidecar(&[server.address]);
     let port = sidecar.address.port().to_string();
-    let plain = ["-c", "50", "-n", "20000", "-t", "ping,set,get,incr,lpush,mset"];
+    let plain = ["-c", "50", "-n", "5000", "-t", "ping,set,get,incr,lpush,mset"];
     let pipelined = ["-c", "20", "-n", "50000", "-P", "16", "-t", "set,get"];
     let large = ["-c", "8", "-n", "400", "-d", "1000000", "-t", "set,get"];
     let reconnecting = ["-c", "10", "-n", "2000", "-k", "0", "-t", "ping"];

@@ -288,11 +288,13 @@ async fn toggling_log_applies_to_open_connection() {
     })
     .await;
     sidecar.replace_config(json!({}));
+    // If they were logged, these long lines would fill the log buffer several times and flush it.
+    let off = format!("/off{}", "x".repeat(2_000));
     with_step_timeout("logging to stop", async {
         loop {
             let before = sidecar.output.text().matches("/off").count();
-            for _ in 0..2_000 {
-                assert_eq!(client.get("/off").await.status(), 200);
+            for _ in 0..200 {
+                assert_eq!(client.get(&off).await.status(), 200);
             }
             if sidecar.output.text().matches("/off").count() == before {
                 break;

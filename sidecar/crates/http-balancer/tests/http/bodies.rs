@@ -1,5 +1,7 @@
 //! Body tests: bodies of any framing and size arrive intact, and a truncated body never looks complete.
 
+use crds::config::BackendProtocol;
+use serde_json::json;
 use sidecar_net::pipe::Pipe;
 use testkit::pattern;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,10 +17,16 @@ fn response_with_content_length(body: &[u8]) -> Vec<u8> {
     response
 }
 
+/// On a slow machine, the default `keepAlive` could close the backend connection between two large requests.
+async fn start_with_long_keep_alive(backend: &MockBackend) -> TestSidecar {
+    let config = json!({"timeouts": {"keepAlive": "1h"}});
+    TestSidecar::start_configured(config, BackendProtocol::Http1, &[backend.address]).await
+}
+
 #[tokio::test]
 async fn large_bodies_round_trip_on_reused_connection() {
     let backend = MockBackend::returning(response_with_content_length(&pattern(LARGE_BODY_LEN))).await;
-    let sidecar = TestSidecar::start(&[backend.address]).await;
+    let sidecar = start_with_long_keep_alive(&backend).await;
     let mut client = sidecar.client().await;
     for length in [LARGE_BODY_LEN, 1, 300_000, LARGE_BODY_LEN] {
         let mut request =
@@ -38,7 +46,7 @@ async fn large_bodies_round_trip_on_reused_connection() {
 #[tokio::test]
 async fn large_bodies_round_trip_without_pipes() {
     let backend = MockBackend::returning(response_with_content_length(&pattern(LARGE_BODY_LEN))).await;
-    let sidecar = TestSidecar::start(&[backend.address]).await;
+    let sidecar = start_with_long_keep_alive(&backend).await;
     let mut client = sidecar.client().await;
     let mut request =
         format!("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: {LARGE_BODY_LEN}\r\n\r\n").into_bytes();
@@ -62,7 +70,7 @@ async fn large_chunked_bodies_round_trip() {
         .collect();
     let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
     let backend = MockBackend::returning([head.as_bytes(), &chunks].concat()).await;
-    let sidecar = TestSidecar::start(&[backend.address]).await;
+    let sidecar = start_with_long_keep_alive(&backend).await;
     let mut client = sidecar.client().await;
     for _ in 0..2 {
         client.send("PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n").await;

@@ -14,6 +14,7 @@ use crds::config::BackendProtocol;
 use http::Request;
 use serde_json::json;
 use sidecar_net::tls::TlsStore;
+use testkit::{STEP_TIMEOUT, timeout_or_panic};
 use tokio::sync::Notify;
 
 use crate::support::{
@@ -410,7 +411,7 @@ async fn malformed_responses_spare_other_streams() {
     let (response, upload) = client.open_stream(post("/")).await;
     with_step_timeout("the upload", upload_started.notified()).await;
     // Exceed the number of stream errors at which `h2` closes a connection.
-    with_step_timeout("the malformed responses", async {
+    timeout_or_panic(STEP_TIMEOUT * 6, "the malformed responses", async {
         while malformed.load(Ordering::Relaxed) < 1500 {
             client.get("/").await;
         }

@@ -47,13 +47,14 @@ async fn shares_body_but_authorizes_each_client() {
     .await;
     statuses.sort_unstable();
     assert_eq!(statuses, [304, 304, 403]);
+    // Both clients have joined the download once they have their headers.
+    let [full, part] = &mut others;
+    let (full_head, part_head) = (full.receive_head().await, part.receive_head().await);
+    assert_eq!(part_head.header("content-range"), Some("bytes 1000000-4999999/5000000"));
     gate.add_permits(1);
     assert!(first.receive_body(head).await.unwrap() == content);
-    let [full, part] = &mut others;
-    assert!(full.receive().await.unwrap().body == content);
-    let part = part.receive().await.unwrap();
-    assert_eq!(part.header("content-range"), Some("bytes 1000000-4999999/5000000"));
-    assert!(part.body == content[1_000_000..]);
+    assert!(full.receive_body(full_head).await.unwrap() == content);
+    assert!(part.receive_body(part_head).await.unwrap() == content[1_000_000..]);
     assert_eq!(cached.origin.take_statuses(), [0; 0]);
 }
 
