@@ -2,7 +2,8 @@
 //! and writes `target/bench/operator.jsonl`.
 //!
 //! Run with `cargo bench --workspace --profile release --bench scale`. Add `-- --quick` for a five-minute run
-//! instead of twenty. The pods never run; only the operator's work is measured.
+//! instead of twenty, or `-- --pod-creation` to measure only the cost of new pods in about two minutes. The pods
+//! never run; only the operator's work is measured.
 
 mod population;
 mod replica;
@@ -36,6 +37,8 @@ const NAMESPACE_COUNT: usize = 1_000;
 const LARGE_POD_COUNT: usize = 50_000;
 /// Skips the large run, whose pods take ten minutes to create.
 const QUICK_FLAG: &str = "--quick";
+/// Measures only the CPU time and the latency of new pods, without the small namespaces.
+const POD_CREATION_FLAG: &str = "--pod-creation";
 /// Number of pods added to measure the CPU cost per pod. Each one changes the pod count of one policy.
 const CHURN_POD_COUNT: usize = 200;
 const POD_CREATION_SAMPLES: usize = 300;
@@ -45,7 +48,7 @@ const IDLE_SAMPLE_DURATION: Duration = Duration::from_secs(30);
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 fn main() -> Result<(), BenchError> {
-    if !env::args().any(|argument| argument == "--bench") {
+    if !has_flag("--bench") {
         return Ok(());
     }
     let server = ApiServer::start()?;
@@ -62,7 +65,9 @@ async fn measure(server: &ApiServer, measurements: &mut Vec<Measurement>) -> Res
     let cluster = ClusterFixture::new(client.clone());
     cluster.create_policies(POLICY_COUNT).await?;
     cluster.create_pods(0..POD_COUNT).await?;
-    cluster.create_namespaces(NAMESPACE_COUNT).await?;
+    if !has_flag(POD_CREATION_FLAG) {
+        cluster.create_namespaces(NAMESPACE_COUNT).await?;
+    }
     let replica = OperatorProcess::start(server).await?;
     let started = Instant::now();
     cluster.wait_for_matched_pods(POD_COUNT).await?;
@@ -82,11 +87,15 @@ async fn measure(server: &ApiServer, measurements: &mut Vec<Measurement>) -> Res
         "us",
         micros(spent) / CHURN_POD_COUNT as f64,
     ));
+    if has_flag(POD_CREATION_FLAG) {
+        measurements.extend(measure_pod_creation(&client, &replica, &cluster).await?);
+        return Ok(());
+    }
     measurements.extend(measure_idle(&replica, &name).await?);
-    measurements.push(measure_pod_creation(&client, &replica, &cluster).await?);
+    measurements.extend(measure_pod_creation(&client, &replica, &cluster).await?);
     measurements.extend(measure_cluster_policy_edit(&cluster).await?);
 
-    if env::args().any(|argument| argument == QUICK_FLAG) {
+    if has_flag(QUICK_FLAG) {
         return Ok(());
     }
     cluster.create_pods(POD_COUNT + CHURN_POD_COUNT..LARGE_POD_COUNT).await?;
@@ -115,7 +124,7 @@ async fn measure_pod_creation(
     client: &Client,
     replica: &OperatorProcess,
     cluster: &ClusterFixture,
-) -> Result<Measurement, BenchError> {
+) -> Result<Vec<Measurement>, BenchError> {
     replica.register_webhook(client).await?;
     let mut plain = Samples::default();
     let mut injected = Samples::default();
@@ -128,7 +137,15 @@ async fn measure_pod_creation(
     }
     OperatorProcess::unregister_webhook(client).await?;
     let added = (injected.percentile(50.0) - plain.percentile(50.0)) / 1e3;
-    Ok(Measurement::with_target("latency added to pod creation, p50", "ms", added, 2.0))
+    Ok(vec![
+        Measurement::with_target("latency added to pod creation, p50", "ms", added, 2.0),
+        Measurement::new("pod creation without injection, p50", "ms", plain.percentile(50.0) / 1e3),
+        Measurement::new(
+            "time in the webhook's handler, mean",
+            "us",
+            replica.mean_admission_secs().await? * 1e6,
+        ),
+    ])
 }
 
 /// Measures how long an edit of a cluster policy takes to reach every namespace, and how many API calls it
@@ -153,6 +170,10 @@ async fn measure_cluster_policy_edit(cluster: &ClusterFixture) -> Result<Vec<Mea
             1.1,
         ),
     ])
+}
+
+fn has_flag(flag: &str) -> bool {
+    env::args().any(|argument| argument == flag)
 }
 
 fn elapsed_secs(since: Instant) -> f64 {

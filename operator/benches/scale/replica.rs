@@ -15,7 +15,7 @@ use kube::{
     api::{DeleteParams, PostParams},
 };
 use serde_json::json;
-use testkit::{apiserver::ApiServer, eventually, free_port, kill_on_parent_exit};
+use testkit::{apiserver::ApiServer, eventually, free_port, kill_on_parent_exit, metric_sum};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -30,6 +30,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct OperatorProcess {
     process: Child,
     webhook: SocketAddr,
+    admin: SocketAddr,
     /// The PEM-encoded serving certificate.
     certificate: String,
     _directory: tempfile::TempDir,
@@ -65,7 +66,7 @@ impl OperatorProcess {
             .env("KUBECONFIG", server.kubeconfig())
             .stdin(Stdio::null())
             .spawn()?;
-        let replica = Self { process, webhook, certificate, _directory: directory };
+        let replica = Self { process, webhook, admin, certificate, _directory: directory };
         eventually(STARTUP_TIMEOUT, "the operator is ready", async || {
             Ok(is_ready(admin).await.then_some(()))
         })
@@ -75,6 +76,14 @@ impl OperatorProcess {
 
     pub(crate) fn pid(&self) -> u32 {
         self.process.id()
+    }
+
+    /// Returns the mean time that the webhook's handler took. The rest of the added latency is spent in the API
+    /// server and in transit.
+    pub(crate) async fn mean_admission_secs(&self) -> Result<f64, BenchError> {
+        let page = fetch(self.admin, "/metrics").await?;
+        let seconds = metric_sum(&page, "sidecar_operator_webhook_admission_duration_seconds_sum");
+        Ok(seconds / metric_sum(&page, "sidecar_operator_webhook_admission_duration_seconds_count"))
     }
 
     /// Registers the operator as the mutating webhook for opted-in pods.
@@ -114,12 +123,16 @@ impl Drop for OperatorProcess {
 }
 
 async fn is_ready(admin: SocketAddr) -> bool {
-    let probe = async {
-        let mut stream = TcpStream::connect(admin).await?;
-        stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await?;
-        Ok::<_, std::io::Error>(response.starts_with("HTTP/1.1 200"))
-    };
-    probe.await.unwrap_or(false)
+    fetch(admin, "/readyz").await.is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
+}
+
+/// Returns the response to a GET request, including its headers.
+async fn fetch(admin: SocketAddr, path: &str) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(admin).await?;
+    stream
+        .write_all(format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").as_bytes())
+        .await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
 }
