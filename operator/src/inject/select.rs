@@ -52,7 +52,7 @@ pub fn choose_policy(
 ) -> PolicySelection {
     let readable = || readable_policies(policies, namespace);
     if let Some(name) = annotations.get(annotations::POLICY) {
-        return match readable().find(|policy| policy.metadata.name.as_deref() == Some(name)) {
+        return match find_readable_policy(policies, namespace, name) {
             Some(policy) => merge_combining_policies(policy, policies, namespace, labels),
             None => {
                 let mut existing: Vec<String> = readable().map(|policy| policy.name_any()).collect();
@@ -61,8 +61,9 @@ pub fn choose_policy(
             }
         };
     }
-    let selecting = visible_policies(policies, namespace)
-        .filter(|policy| selector_matches(&policy.spec.pod_selector, labels));
+    let selecting = policies.iter().filter(|policy| {
+        selector_matches(&policy.spec.pod_selector, labels) && is_visible(policy, namespace)
+    });
     if let Some(policy) = selecting.min_by_key(|policy| (policy.spec.combine, precedence_key(policy))) {
         return merge_combining_policies(policy, policies, namespace, labels);
     }
@@ -129,9 +130,32 @@ fn visible_policies<'a>(
     policies: &'a [Arc<SidecarPolicy>],
     namespace: &str,
 ) -> impl Iterator<Item = &'a Arc<SidecarPolicy>> {
-    policies.iter().filter(move |policy| {
-        is_cluster_scoped(policy) || policy.metadata.namespace.as_deref() == Some(namespace)
+    policies.iter().filter(move |policy| is_visible(policy, namespace))
+}
+
+/// Returns `true` if pods in `namespace` may use the policy. Nearly all policies that callers pass are visible,
+/// so scans check this last.
+fn is_visible(policy: &SidecarPolicy, namespace: &str) -> bool {
+    policy.metadata.namespace.as_deref() == Some(namespace) || is_cluster_scoped(policy)
+}
+
+fn find_readable_policy<'a>(
+    policies: &'a [Arc<SidecarPolicy>],
+    namespace: &str,
+    name: &str,
+) -> Option<&'a Arc<SidecarPolicy>> {
+    policies.iter().find(|policy| {
+        policy.metadata.name.as_deref() == Some(name)
+            && is_visible(policy, namespace)
+            && !is_unreadable(policy)
     })
+}
+
+/// Returns `true` if the policy sets `combine` and applies to the pod.
+fn is_addition(policy: &SidecarPolicy, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
+    policy.spec.combine
+        && selector_matches(&policy.spec.pod_selector, labels)
+        && is_visible(policy, namespace)
 }
 
 /// Merges all matching policies that set `combine` into `main`. Fails if this release cannot parse one of
@@ -142,10 +166,8 @@ fn merge_combining_policies(
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> PolicySelection {
-    let is_addition = |policy: &&Arc<SidecarPolicy>| {
-        policy.spec.combine && selector_matches(&policy.spec.pod_selector, labels)
-    };
-    let mut needed = std::iter::once(main).chain(visible_policies(policies, namespace).filter(is_addition));
+    let combining = policies.iter().filter(|policy| is_addition(policy, namespace, labels));
+    let mut needed = std::iter::once(main).chain(combining);
     if let Some(unreadable) = needed.find(|policy| is_unreadable(policy)) {
         return PolicySelection::Unreadable { name: unreadable.name_any() };
     }
@@ -164,9 +186,10 @@ fn matching_combining_policies(
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> Vec<Arc<SidecarPolicy>> {
-    let mut additions: Vec<Arc<SidecarPolicy>> = readable_policies(policies, namespace)
-        .filter(|policy| policy.spec.combine && policy.metadata.name.as_deref() != Some(main))
-        .filter(|policy| selector_matches(&policy.spec.pod_selector, labels))
+    let mut additions: Vec<Arc<SidecarPolicy>> = policies
+        .iter()
+        .filter(|policy| is_addition(policy, namespace, labels))
+        .filter(|policy| !is_unreadable(policy) && policy.metadata.name.as_deref() != Some(main))
         .cloned()
         .collect();
     additions.sort_by_cached_key(|policy| precedence_key(policy));
@@ -211,11 +234,7 @@ pub fn combine_existing_policies(
     namespace: &str,
     name: &str,
 ) -> Option<(CombinedPolicy, Vec<String>)> {
-    let find = |name: &str| {
-        readable_policies(policies, namespace)
-            .find(|policy| policy.metadata.name.as_deref() == Some(name))
-            .cloned()
-    };
+    let find = |name: &str| find_readable_policy(policies, namespace, name).cloned();
     let main_name = names::first_policy_name(name);
     let main = find(main_name);
     let additions: Vec<_> =
@@ -289,11 +308,7 @@ fn find_main_and_merged_policies(
     namespace: &str,
     name: &str,
 ) -> Option<(Arc<SidecarPolicy>, Vec<Arc<SidecarPolicy>>)> {
-    let find = |name: &str| {
-        readable_policies(policies, namespace)
-            .find(|policy| policy.metadata.name.as_deref() == Some(name))
-            .cloned()
-    };
+    let find = |name: &str| find_readable_policy(policies, namespace, name).cloned();
     let additions = names::policy_names_after_first(name).map(find).collect::<Option<_>>()?;
     Some((find(names::first_policy_name(name))?, additions))
 }
@@ -306,14 +321,17 @@ pub(super) fn runner_up_policy(
     labels: &BTreeMap<String, String>,
     annotations: &BTreeMap<String, String>,
 ) -> Option<String> {
+    if annotations.contains_key(annotations::POLICY) {
+        return None;
+    }
+    let selected_name = selected.name_any();
     let competing_policies = policies.iter().filter(|policy| {
-        policy.metadata.namespace == selected.metadata.namespace
-            && policy.metadata.name.as_deref() != Some(names::first_policy_name(&selected.name_any()))
-            && !policy.spec.combine
+        !policy.spec.combine
             && selector_matches(&policy.spec.pod_selector, labels)
+            && policy.metadata.namespace == selected.metadata.namespace
+            && policy.metadata.name.as_deref() != Some(names::first_policy_name(&selected_name))
     });
-    let next = competing_policies.min_by_key(|policy| precedence_key(policy))?;
-    (!annotations.contains_key(annotations::POLICY)).then(|| next.name_any())
+    competing_policies.min_by_key(|policy| precedence_key(policy)).map(|policy| policy.name_any())
 }
 
 /// Returns the sort key for precedence, lowest first. Namespaced policies precede cluster-scoped ones. A
