@@ -219,12 +219,19 @@ impl<T> WatchCache<T> {
 
     /// Returns all keys and values, in arbitrary order.
     pub fn entries(&self) -> Vec<(ObjectKey, Arc<T>)> {
+        self.entries_where(|_| true)
+    }
+
+    /// Like [`Self::entries`], but copies only the entries that satisfy `predicate`. The cache is locked in the
+    /// meantime, so `predicate` must not use it.
+    pub fn entries_where(&self, predicate: impl Fn(&T) -> bool) -> Vec<(ObjectKey, Arc<T>)> {
         let inner = self.read();
         inner
             .objects
             .iter()
             .flat_map(|(namespace, objects)| {
-                objects.iter().map(move |(name, value)| (ObjectKey::new(namespace, name), Arc::clone(value)))
+                let matching = objects.iter().filter(|(_, value)| predicate(value));
+                matching.map(move |(name, value)| (ObjectKey::new(namespace, name), Arc::clone(value)))
             })
             .collect()
     }

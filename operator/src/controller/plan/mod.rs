@@ -328,9 +328,9 @@ fn stale_objects(policy: &ObjectKey, needed: &[DesiredObject], index: &Index) ->
         .flat_map(|kind| {
             index
                 .owned_objects(kind)
-                .entries()
+                .entries_where(|info| info.policy == *policy)
                 .into_iter()
-                .filter(move |(key, info)| info.policy == *policy && !is_needed(kind, key))
+                .filter(move |(key, _)| !is_needed(kind, key))
                 .map(move |(key, info)| StaleObject { kind, key, uid: info.uid.clone() })
         })
         .collect();
