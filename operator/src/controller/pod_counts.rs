@@ -196,8 +196,8 @@ struct DriftDetector<'a> {
     /// Service ports whose traffic would be redirected to the sidecar in a new pod.
     captured_ports: Vec<CapturedPort>,
     mesh: MeshDrift<'a>,
-    /// Comparing a pod takes time linear in the mesh's Services, but the pods of a workload share annotations.
-    mesh_drift_by_annotations: HashMap<MetadataMap, bool>,
+    /// The comparison depends only on a pod's annotations, which the pods of a workload share.
+    is_current_by_annotations: HashMap<MetadataMap, bool>,
 }
 
 impl<'a> DriftDetector<'a> {
@@ -219,30 +219,32 @@ impl<'a> DriftDetector<'a> {
             template_hashes_by_annotations: HashMap::new(),
             captured_ports,
             mesh: MeshDrift::new(&policy.spec, &key.namespace, index, settings),
-            mesh_drift_by_annotations: HashMap::new(),
+            is_current_by_annotations: HashMap::new(),
         }
-    }
-
-    fn is_mesh_outdated(&mut self, pod: &PodInfo) -> bool {
-        if !pod.annotations.contains_key(annotations::MESH) {
-            return false;
-        }
-        let entry = self.mesh_drift_by_annotations.entry(pod.annotations.clone());
-        *entry.or_insert_with(|| self.mesh.is_outdated(&pod.annotations))
     }
 
     fn detect_drift(&mut self, key: &ObjectKey, pod: &PodInfo) -> Option<PodDrift> {
         match pod.injected_policy() {
             None => Some(PodDrift::NotInjected),
             Some(name) if name != key.name => Some(PodDrift::Outdated),
-            Some(_) => {
-                let is_current = self.has_current_template(pod)
-                    && !has_stale_redirect(pod, self.index)
-                    && !is_missing_captured_port(pod, &self.captured_ports)
-                    && !self.is_mesh_outdated(pod);
-                (!is_current).then_some(PodDrift::Outdated)
-            }
+            Some(_) => (!self.is_current(pod)).then_some(PodDrift::Outdated),
         }
+    }
+
+    fn is_current(&mut self, pod: &PodInfo) -> bool {
+        if let Some(is_current) = self.is_current_by_annotations.get(&pod.annotations) {
+            return *is_current;
+        }
+        let is_current = self.has_current_template(pod)
+            && !has_stale_redirect(pod, self.index)
+            && !is_missing_captured_port(pod, &self.captured_ports)
+            && !self.is_mesh_outdated(pod);
+        self.is_current_by_annotations.insert(pod.annotations.clone(), is_current);
+        is_current
+    }
+
+    fn is_mesh_outdated(&self, pod: &PodInfo) -> bool {
+        pod.annotations.contains_key(annotations::MESH) && self.mesh.is_outdated(&pod.annotations)
     }
 
     fn has_current_template(&mut self, pod: &PodInfo) -> bool {
