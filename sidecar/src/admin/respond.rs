@@ -1,18 +1,19 @@
 //! Routes admin requests by method and path.
 
-use std::{env, fs, sync::Arc};
+use std::{env, fs, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use crds::{admin::STATUS_PATH, mesh::MESH_PATH, names::aws};
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
-    header::{ALLOW, CONTENT_TYPE, HeaderValue},
+    header::{ALLOW, CONTENT_TYPE, HeaderValue, USER_AGENT},
 };
 use parking_lot::Mutex;
 use prometheus_client::{encoding::text::encode, registry::Registry};
 use serde::Serialize;
 use sidecar_s3_cache::credentials;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use top_view::{Dashboard, document};
 
@@ -22,6 +23,10 @@ use crate::mesh::MeshState;
 const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 const JSON_CONTENT_TYPE: &str = "application/json";
 const OPEN_METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// How long the kubelet's probe of `/ready` waits for startup to finish. A failed probe is repeated only after a
+/// second, and the application waits for it. This is below the shortest timeout that a probe can have.
+const STARTUP_PROBE_WAIT_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The admin request handlers and their state.
 pub struct AdminEndpoints {
@@ -73,6 +78,12 @@ impl AdminEndpoints {
         let path = request.uri().path();
         if path == aws::CREDENTIALS_ENDPOINT_PATH {
             return super::credentials::respond(&self.credentials, method, request.headers(), caller).await;
+        }
+        if path == "/ready" && is_kubelet_probe(request) {
+            let mut phase = self.health.subscribe_phase();
+            let startup = phase.wait_for(|phase| !matches!(phase, LifecyclePhase::Starting(_)));
+            // After a timeout, the response lists the conditions that startup is waiting for.
+            let _ = timeout(STARTUP_PROBE_WAIT_TIMEOUT, startup).await;
         }
         self.respond(method, path, caller)
     }
@@ -185,6 +196,10 @@ impl AdminEndpoints {
     }
 }
 
+fn is_kubelet_probe<B>(request: &Request<B>) -> bool {
+    request.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"kube-probe/"))
+}
+
 fn handle_quit(
     quit_token: &CancellationToken,
     method: &Method,
@@ -236,6 +251,33 @@ mod tests {
 
     async fn body(response: Response<Full<Bytes>>) -> String {
         String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn kubelet_probe_waits_for_startup() {
+        let health = Arc::new(SidecarHealth::new());
+        let endpoints = AdminEndpoints::new(health.clone(), Registry::default());
+        let probe = async |agent: &str| {
+            let request = Request::get("/ready").header(USER_AGENT, agent).body(()).unwrap();
+            let started_at = tokio::time::Instant::now();
+            let response = endpoints.serve(&request, AdminCaller::Remote).await;
+            (response.status(), started_at.elapsed())
+        };
+        assert_eq!(probe("curl/8").await, (StatusCode::SERVICE_UNAVAILABLE, Duration::ZERO));
+        let (status, waited) = probe("kube-probe/1.37").await;
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+        assert!(waited < Duration::from_secs(1), "the probe would time out after {waited:?}");
+
+        let finish_startup = async {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            health.set_phase(LifecyclePhase::Started);
+        };
+        let ((status, waited), ()) = tokio::join!(probe("kube-probe/1.37"), finish_startup);
+        assert_eq!(status, StatusCode::OK);
+        assert!(waited < STARTUP_PROBE_WAIT_TIMEOUT, "{waited:?}");
+
+        health.set_phase(LifecyclePhase::Draining);
+        assert_eq!(probe("kube-probe/1.37").await, (StatusCode::SERVICE_UNAVAILABLE, Duration::ZERO));
     }
 
     #[tokio::test]
