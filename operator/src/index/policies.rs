@@ -7,7 +7,7 @@ use crds::{names, policy::SidecarPolicy};
 
 use super::{
     cache::ObjectKey,
-    effective::{PolicyRevisions, merge_policies},
+    effective::PolicyRevisions,
     policy_info::{ClusterPolicyInfo, PolicyInfo},
     store::Index,
 };
@@ -94,10 +94,8 @@ impl Index {
         self.effective_policy_cache.get_or_compute(namespace, self.policy_revisions(namespace), || {
             let infos = self.policies.values_in(namespace);
             let namespaced = infos.iter().filter_map(|info| info.policy_or_placeholder().cloned());
-            merge_policies(
-                namespaced.collect(),
-                self.cluster_policies_for(namespace).iter().map(|(_, info)| &**info),
-            )
+            let cluster_scoped = self.cluster_policies_for(namespace).into_iter().map(|(_, info)| info);
+            (namespaced.collect(), cluster_scoped.collect())
         })
     }
 

@@ -77,7 +77,7 @@ impl PolicySource for KubePolicySource {
                 futures::join!(api.list(&parameters), self.fetch_cluster_policies(namespace));
             let namespaced = namespaced.map_err(failed)?.items.into_iter().filter_map(PolicyInfo::parse);
             let namespaced = namespaced.filter_map(|info| info.policy_or_placeholder().cloned());
-            Ok(merge_policies(namespaced.collect(), cluster_scoped.map_err(failed)?.iter()))
+            Ok(merge_policies(&namespaced.collect::<Vec<_>>(), cluster_scoped.map_err(failed)?.iter()))
         }
         .boxed()
     }
