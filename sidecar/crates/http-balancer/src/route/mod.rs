@@ -405,7 +405,9 @@ impl RoutedRequest<'_> {
             && let Some(backend) = context.backend.borrow().as_deref().map(HasBackend::backend)
             && context.session_backend_id.get() != Some(backend.id)
         {
-            let line = policy.start(backend, context.original_client.get().is_tls, since_epoch());
+            let earlier_sites = &route.sites[..self.site_index.unwrap_or_default()];
+            let line =
+                policy.start(backend, earlier_sites, context.original_client.get().is_tls, since_epoch());
             response.edit_headers(&[], line.as_bytes());
         }
     }

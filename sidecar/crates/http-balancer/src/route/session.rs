@@ -1,7 +1,8 @@
 //! Session persistence, which keeps a client on one backend. Performs no I/O.
 //!
-//! The client stores the session as a token: hashes of the site's name and the backend's address, and the time
-//! at which the session began. Sidecars store nothing, so each of them can continue any session.
+//! The client stores the session as a token: hashes of the site's name and the backend's address, the time at
+//! which the session began, and the site's entry in `backendRefs`. Sidecars store nothing, so each of them can
+//! continue any session.
 
 use std::{fmt, time::Duration};
 
@@ -37,6 +38,8 @@ struct SessionToken {
     address: u64,
     /// Unix time in seconds.
     started_at: u64,
+    /// The number of earlier entries in `backendRefs` that name the same site, with other filters.
+    entry: u64,
 }
 
 impl SessionPolicy {
@@ -68,7 +71,7 @@ impl SessionPolicy {
             let token = SessionToken::parse(text).filter(|token| !self.has_expired(token, now))?;
             let site_index = match sites {
                 [] => None,
-                _ => Some(sites.iter().position(|site| site.as_u64() == token.site)?),
+                _ => Some(token.find_entry(sites)?),
             };
             let backend = picker.backends.iter().find(|backend| token.names(backend))?;
             let hint = PickHint { hash: None, site: site_index.map(|index| sites[index]) };
@@ -89,13 +92,22 @@ impl SessionPolicy {
             .is_some_and(|max_age| now.saturating_sub(Duration::from_secs(token.started_at)) > max_age)
     }
 
-    /// Returns the response header line that starts a session on `backend`.
-    pub(super) fn start(&self, backend: &Backend<BackendCounters>, is_tls: bool, now: Duration) -> String {
+    /// Returns the response header line that starts a session on `backend`. `earlier_sites` holds the sites
+    /// of the entries in `backendRefs` that precede the selected one.
+    pub(super) fn start(
+        &self,
+        backend: &Backend<BackendCounters>,
+        earlier_sites: &[SiteId],
+        is_tls: bool,
+        now: Duration,
+    ) -> String {
+        let site = SiteId::from_name(&backend.site);
         let token = SessionToken {
-            site: SiteId::from_name(&backend.site).as_u64(),
+            site: site.as_u64(),
             address: stable_hash(backend.address_label.as_bytes()),
             // Round up, so that the session does not expire early.
             started_at: now.as_secs() + 1,
+            entry: earlier_sites.iter().filter(|other| **other == site).count() as u64,
         };
         let name = &self.name;
         let secure = if is_tls { "; Secure" } else { "" };
@@ -109,7 +121,18 @@ impl SessionPolicy {
 impl SessionToken {
     fn parse(text: &[u8]) -> Option<Self> {
         let mut parts = str::from_utf8(text).ok()?.split('.').map(|part| u64::from_str_radix(part, 16).ok());
-        Some(Self { site: parts.next()??, address: parts.next()??, started_at: parts.next()?? })
+        Some(Self {
+            site: parts.next()??,
+            address: parts.next()??,
+            started_at: parts.next()??,
+            entry: parts.next()??,
+        })
+    }
+
+    /// Returns the index of the session's entry. If that entry was removed, the site's last entry takes over.
+    fn find_entry(&self, sites: &[SiteId]) -> Option<usize> {
+        let entries = (0..sites.len()).filter(|index| sites[*index].as_u64() == self.site);
+        (0..=self.entry).zip(entries).last().map(|(_, index)| index)
     }
 
     fn names(&self, backend: &Backend<BackendCounters>) -> bool {
@@ -120,7 +143,7 @@ impl SessionToken {
 
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}.{:x}.{:x}", self.site, self.address, self.started_at)
+        write!(f, "{:x}.{:x}.{:x}.{:x}", self.site, self.address, self.started_at, self.entry)
     }
 }
 
@@ -156,7 +179,7 @@ mod tests {
 
     #[test]
     fn session_expires_after_absolute_timeout() {
-        let token = SessionToken::parse(b"1.2.64").unwrap();
+        let token = SessionToken::parse(b"1.2.64.0").unwrap();
         for (settings, seconds, expected) in
             [("{absoluteTimeout: 1m}", 160, false), ("{absoluteTimeout: 1m}", 161, true), ("{}", 9999, false)]
         {

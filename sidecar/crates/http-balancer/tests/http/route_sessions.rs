@@ -66,6 +66,31 @@ async fn session_ends_when_route_drops_site() {
     with_step_timeout("the other site", async { while visit(&sidecar, &cookie).await.0 != "2" {} }).await;
 }
 
+/// A route that lists the site `one` once per weight. Each entry puts its index in the response header `X-Entry`.
+fn repeated_site_route(weights: &[u32]) -> Value {
+    let entries = weights.iter().enumerate().map(|(index, weight)| {
+        let modifier = json!({"set": [{"name": "X-Entry", "value": index.to_string()}]});
+        let filter = json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": modifier});
+        json!({"name": "one", "weight": weight, "filters": [filter]})
+    });
+    let backends: Vec<Value> = [json!({"name": "two", "weight": 0})].into_iter().chain(entries).collect();
+    json!({"name": "all", "sessionPersistence": {"sessionName": "shop"}, "backendRefs": backends})
+}
+
+#[tokio::test]
+async fn session_keeps_entry_of_repeated_site() {
+    let backends = three_backends().await;
+    let (name, cookie) = visit(&start(&backends, repeated_site_route(&[0, 1, 0])).await, "").await;
+    let cookie = cookie.unwrap();
+    // The last route no longer has the session's entry.
+    for (weights, expected) in [(&[0, 1, 0][..], "1"), (&[1, 0, 1], "1"), (&[1], "0")] {
+        let sidecar = start(&backends, repeated_site_route(weights)).await;
+        let response = request(&sidecar, "GET /", &cookie).await;
+        assert_eq!(response.header("x-entry"), Some(expected), "{weights:?}");
+        assert_eq!((response.text(), response.header("set-cookie")), (name.clone(), None), "{weights:?}");
+    }
+}
+
 #[tokio::test]
 async fn permanent_cookie_has_max_age() {
     let backends = three_backends().await;
