@@ -174,6 +174,13 @@ test-mesh: test-images ## Switch the mesh on and off under load, mesh podinfo, a
 	e2e/podinfo/build >/dev/null
 	TESTS=mesh e2e/run --nocapture
 
+.PHONY: test-canary
+test-canary: test-images ## Promote and roll back a canary with Flagger and Prometheus (not in `test-all`; builds Flagger once)
+	hack/install-packages curl
+	e2e/flagger/build >/dev/null
+	hack/tool prometheus >/dev/null
+	TESTS=canary e2e/run
+
 .PHONY: test-conformance
 test-conformance: test-images ## Run the Gateway API mesh conformance tests on a real cluster (not in `test-all`; takes about ten minutes; ONLY=REGEX selects tests)
 	IMAGES_BIN=$(DEBUG) e2e/conformance/run
