@@ -171,6 +171,11 @@ pub struct LoginProvider {
     #[schemars(length(min = 1, max = 1024))]
     pub api_credentials_file: Option<String>,
 
+    /// Reads the Google directory with application default credentials, which have the service account sign
+    /// through the IAM API. They come from `apiCredentialsFile`, or else from the metadata server.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_credentials: Option<GoogleDefaultCredentials>,
+
     /// Google Workspace administrator whom the service account impersonates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_email: Option<String>,
@@ -183,6 +188,19 @@ pub struct LoginProvider {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = HEADER_PATTERN))]
     pub group_field: Option<String>,
+}
+
+/// Settings for Google's application default credentials.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct GoogleDefaultCredentials {
+    /// Email address of the service account that reads the directory. Defaults to that of the credentials.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target_principal: Option<String>,
+
+    /// Host and optional port of the metadata server. Defaults to 169.254.169.254.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata_host: Option<String>,
 }
 
 /// Memberships that are looked up in the provider's API.

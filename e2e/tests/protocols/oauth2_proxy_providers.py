@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 from oauth2_proxy_setups import SETUPS, Probe, Setup
-from simulated_providers import CLIENT_ID, CLIENT_SECRET, FEDERATED_TOKEN, USERS, Providers, Server
+from simulated_providers import CLIENT_ID, CLIENT_SECRET, FEDERATED_TOKEN, GOOGLE_ACCOUNT, USERS, Providers, Server
 
 TIMEOUT_SECONDS = 60
 COMPARED_PARAMETERS = ("client_id", "redirect_uri", "scope", "prompt", "access_type", "acr_values", "resource")
@@ -106,11 +106,24 @@ def identity_headers(headers: Any) -> dict[str, str]:
 def write_files(directory: Path, providers: Providers) -> None:
     account = {
         "type": "service_account",
-        "client_email": "directory@example.com",
+        "client_email": GOOGLE_ACCOUNT,
         "private_key": providers.key_file.read_text(),
         "token_uri": "https://oauth2.googleapis.com/token",
     }
+    iam_url = f"https://iamcredentials.googleapis.com/v1/projects/-/serviceAccounts/{GOOGLE_ACCOUNT}"
+    federation = {
+        "type": "external_account",
+        "audience": "pool",
+        "subject_token_type": "urn:ietf:params:oauth:token-type:jwt",
+        "token_url": "https://sts.googleapis.com/v1/token",
+        "service_account_impersonation_url": f"{iam_url}:generateAccessToken",
+        "credential_source": {"file": str(directory / "federated"), "format": {"type": "text"}},
+    }
+    gcloud = {"type": "authorized_user", "client_id": "a", "client_secret": "b", "refresh_token": "gcloud"}
     (directory / "account.json").write_text(json.dumps(account))
+    (directory / "federation.json").write_text(json.dumps(federation))
+    (directory / ".config/gcloud").mkdir(parents=True)
+    (directory / ".config/gcloud/application_default_credentials.json").write_text(json.dumps(gcloud))
     (directory / "federated").write_text(FEDERATED_TOKEN)
     (directory / "emails").write_text("# Staff\nada@example.com\n uma@example.com\n")
     (directory / "htpasswd").write_text("robot:$2b$04$abcdefghijklmnopqrstuughE8Ev8uGFaUgY2cNEySvxngrb/Jzdm\n")
@@ -133,6 +146,9 @@ def run(command: list[str], ports: list[int], setup: Setup, server: Server, dire
         "OAUTH2_PROXY_CLIENT_ID": CLIENT_ID,
         "OAUTH2_PROXY_CLIENT_SECRET": CLIENT_SECRET,
         "OAUTH2_PROXY_COOKIE_SECRET": "0123456789abcdef",
+        # Neither program may find the Google credentials of this machine.
+        "GCE_METADATA_HOST": server.url.removeprefix("http://"),
+        "HOME": str(directory / "home"),
         "HTTPS_PROXY": server.url,
         "HTTP_PROXY": server.url,
         "SSL_CERT_FILE": str(server.providers.ca_file),

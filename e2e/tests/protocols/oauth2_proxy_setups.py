@@ -45,6 +45,11 @@ ISSUER = "https://login.example.com"
 OIDC = f"--provider=oidc --oidc-issuer-url={ISSUER}"
 GOOGLE = {"issuer": "https://accounts.google.com", "dialect": "google"}
 DIRECTORY = "--google-admin-email=admin@example.com --google-service-account-json=$DIR/account.json"
+DEFAULT_CREDENTIALS = (
+    "--google-admin-email=admin@example.com --google-use-application-default-credentials true"
+    " --google-group=staff@example.com"
+)
+PRINCIPAL = "--google-target-principal=directory@example.com"
 GITLAB = {"issuer": "https://gitlab.example.com", "dialect": "gitlab"}
 GITLAB_FLAGS = "--provider=gitlab --oidc-issuer-url=https://gitlab.example.com"
 KEYCLOAK = "https://keycloak.example.com/realms/acme"
@@ -220,6 +225,15 @@ PROVIDER_PAGES = [
     Setup("google", "ada bob", "--email-domain=example.com --cookie-refresh=1s", refreshes=True, **GOOGLE),
     Setup("google-group", MEMBERS, f"{DIRECTORY} --google-group=staff@example.com", **GOOGLE),
     Setup("google-directory", VERIFIED, f"{DIRECTORY} --google-use-organization-id=true", **GOOGLE),
+    *(
+        Setup(name, MEMBERS, f"{DEFAULT_CREDENTIALS} {flags}", "", environment, GOOGLE["issuer"], GOOGLE["dialect"])
+        for name, flags, environment in [
+            ("google-workload-identity", "", {}),
+            ("google-default-key", "", {"GOOGLE_APPLICATION_CREDENTIALS": "$DIR/account.json"}),
+            ("google-federation", PRINCIPAL, {"GOOGLE_APPLICATION_CREDENTIALS": "$DIR/federation.json"}),
+            ("google-gcloud", PRINCIPAL, {"HOME": "$DIR"}),
+        ]
+    ),
     Setup(
         "keycloak",
         "ada eve uma",

@@ -1,7 +1,8 @@
 """Simulates the identity providers of oauth2-proxy on loopback.
 
 The server is an HTTPS proxy that terminates TLS itself, so programs keep the providers' real URLs and no request leaves
-the machine. Over plain HTTP, it also serves an issuer and an application that echoes request headers.
+the machine. Over plain HTTP, it also serves an issuer, Google's metadata server and an application that echoes request
+headers.
 """
 
 import base64
@@ -25,6 +26,9 @@ CLIENT_ID = "app"
 CLIENT_SECRET = "secret"
 FEDERATED_TOKEN = "federated-token"
 GITHUB_ADMIN_TOKEN = "admin-token"
+GOOGLE_ACCOUNT = "directory@example.com"
+# The response that gives Google's default credentials access to the IAM API.
+IAM_TOKEN = {"access_token": "iam", "token_type": "Bearer", "expires_in": 3600}
 
 DOMAINS = [
     "example.com",
@@ -82,6 +86,7 @@ class Request:
     form: dict[str, str]
     authorization: str
     scheme: str
+    body: str
 
 
 def encode(data: bytes) -> str:
@@ -169,11 +174,34 @@ class Providers:
         # Accepting only the form makes both programs fall back from Basic credentials.
         return (request.form.get("client_id"), request.form.get("client_secret")) == (CLIENT_ID, CLIENT_SECRET)
 
+    def redeem_assertion(self, assertion: str) -> tuple[int, Any]:
+        """Serves Google's token endpoint for service accounts."""
+        claims = claims_of(assertion)
+        if not self.is_signed(assertion) or claims["iss"] != GOOGLE_ACCOUNT:
+            return 400, {}
+        if claims["scope"].endswith("/cloud-platform") and "sub" not in claims:
+            return 200, IAM_TOKEN
+        is_delegated = claims["sub"] == "admin@example.com" and claims["aud"] == "https://oauth2.googleapis.com/token"
+        return (200, {"access_token": "directory", "token_type": "Bearer"}) if is_delegated else (400, {})
+
+    def iam_api(self, request: Request, token: str) -> tuple[int, Any]:
+        """Serves Google's IAM Credentials API."""
+        method = request.path.removeprefix(f"/v1/projects/-/serviceAccounts/{GOOGLE_ACCOUNT}:")
+        if method == "generateAccessToken" and token == "federated":
+            return 200, {"accessToken": IAM_TOKEN["access_token"], "expireTime": "2100-01-01T00:00:00Z"}
+        # Google's library signs its own access token if it has a key.
+        if method == "signJwt" and (token == IAM_TOKEN["access_token"] or ("." in token and self.is_signed(token))):
+            return 200, {"signedJwt": self.sign(json.loads(json.loads(request.body)["payload"]))}
+        return 403, {}
+
     def issue_tokens(self, request: Request) -> tuple[int, Any]:
         form = request.form
         if assertion := form.get("assertion"):
-            is_delegated = self.is_signed(assertion) and claims_of(assertion)["sub"] == "admin@example.com"
-            return (200, {"access_token": "directory", "token_type": "Bearer"}) if is_delegated else (400, {})
+            return self.redeem_assertion(assertion)
+        if form.get("subject_token") == FEDERATED_TOKEN and form["audience"] == "pool":
+            return 200, IAM_TOKEN | {"access_token": "federated"}
+        if form.get("refresh_token") == "gcloud":
+            return 200, IAM_TOKEN
         if not self.is_client(request):
             return 401, {"error": "invalid_client"}
         code = form.get("code") or form["refresh_token"]
@@ -214,6 +242,8 @@ class Providers:
         if "grant_type" in request.form:
             return self.issue_tokens(request)
         token = request.query.get("access_token") or request.authorization.partition(" ")[2]
+        if request.host == "iamcredentials.googleapis.com":
+            return self.iam_api(request, token)
         if token == "directory":
             return directory_api(request)
         if token == GITHUB_ADMIN_TOKEN:
@@ -233,6 +263,13 @@ class Providers:
         if self.dialect == "cidaas":
             return info | {"groups": [{"groupId": group, "roles": ["r"]} for group in user.groups], "roles": ["user"]}
         return info | ({"groups": user.groups} if self.dialect in ("gitlab", "keycloak") else {})
+
+
+def metadata_api(path: str) -> tuple[int, Any]:
+    """Serves the metadata of a Google Cloud workload."""
+    name = path.removeprefix("/computeMetadata/v1/instance/service-accounts/default/")
+    result = {"email": GOOGLE_ACCOUNT, "token": IAM_TOKEN}.get(name)
+    return (200, result) if result else (404, {})
 
 
 def directory_api(request: Request) -> tuple[int, Any]:
@@ -302,15 +339,17 @@ class Handler(http.server.BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
         url = urlsplit(self.path)
         scheme = "https" if isinstance(self.connection, ssl.SSLSocket) else "http"
-        if scheme == "http" and not url.path.startswith("/issuer/"):
+        result: Any
+        if url.path.startswith("/computeMetadata/"):
+            status, result = metadata_api(url.path) if self.headers["Metadata-Flavor"] == "Google" else (403, {})
+        elif scheme == "http" and not url.path.startswith("/issuer/"):
             status, result = 200, {"echo": {name.lower(): value for name, value in self.headers.items()}}
         else:
             query, form = dict(parse_qsl(url.query)), dict(parse_qsl(body))
-            request = Request(
-                self.headers["Host"], unquote(url.path), query, form, self.headers["Authorization"] or "", scheme
-            )
+            authorization = self.headers["Authorization"] or ""
+            request = Request(self.headers["Host"], unquote(url.path), query, form, authorization, scheme, body)
             status, result = self.server.providers.respond(request)
-        content = b"" if result is None else json.dumps(result).encode()
+        content = b"" if result is None else (result if isinstance(result, str) else json.dumps(result)).encode()
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(content)))

@@ -333,6 +333,14 @@ pub(in crate::command) struct LoginArgs {
     #[arg(long, value_name = "FILE", env = "OAUTH2_PROXY_GOOGLE_SERVICE_ACCOUNT_JSON")]
     pub(super) google_service_account_json: Option<String>,
 
+    /// google: read the directory with application default credentials, such as GKE's Workload Identity
+    #[arg(long, env = "OAUTH2_PROXY_GOOGLE_USE_APPLICATION_DEFAULT_CREDENTIALS")]
+    pub(super) google_use_application_default_credentials: bool,
+
+    /// google: service account that those credentials act as [default: their own]
+    #[arg(long, value_name = "EMAIL", env = "OAUTH2_PROXY_GOOGLE_TARGET_PRINCIPAL")]
+    pub(super) google_target_principal: Option<String>,
+
     /// google: use the organization ID as the preferred user name
     #[arg(long, env = "OAUTH2_PROXY_GOOGLE_USE_ORGANIZATION_ID")]
     pub(super) google_use_organization_id: bool,

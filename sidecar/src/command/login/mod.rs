@@ -139,6 +139,9 @@ fn flag_for_field(arguments: &LoginArgs, field: &str) -> Option<&'static str> {
         "skipRoutes" => "--skip-auth-route, --skip-auth-regex",
         "apiPatterns" => "--api-route",
         "allowedEmails.file" => "--authenticated-emails-file",
+        "provider.apiCredentialsFile" if arguments.google_use_application_default_credentials => {
+            "--google-use-application-default-credentials"
+        }
         "provider.apiCredentialsFile" => "--google-service-account-json",
         "clientIdFile" => "--client-id",
         "clientSecretFile" if arguments.client_secret.is_some() => "--client-secret",

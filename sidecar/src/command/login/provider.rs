@@ -3,8 +3,8 @@
 use clap::ValueEnum;
 use crds::{
     config::{
-        AuthorizationParameter, CodeChallengeMethod, GitlabProject, JwtAlgorithm, LoginProvider,
-        OidcEndpoints, ProviderKind, RequiredMembership,
+        AuthorizationParameter, CodeChallengeMethod, GitlabProject, GoogleDefaultCredentials, JwtAlgorithm,
+        LoginProvider, OidcEndpoints, ProviderKind, RequiredMembership,
     },
     units::{HttpUrl, ValueError},
 };
@@ -66,9 +66,15 @@ impl ProviderSetup {
             membership: membership(arguments)?,
             api_credentials_file: match kind {
                 ProviderKind::Github => secrets.github_token.clone(),
-                ProviderKind::Google => arguments.google_service_account_json.clone(),
+                ProviderKind::Google => secrets.google_credentials.clone(),
                 _ => None,
             },
+            default_credentials: arguments.google_use_application_default_credentials.then(|| {
+                GoogleDefaultCredentials {
+                    target_principal: arguments.google_target_principal.clone(),
+                    metadata_host: secrets.google_metadata_host.clone(),
+                }
+            }),
             admin_email: arguments.google_admin_email.clone(),
             organization_id_scope: organization_id_scope(arguments),
             group_field: arguments.azure_graph_group_field.clone(),
@@ -386,14 +392,20 @@ fn membership(arguments: &LoginArgs) -> Result<RequiredMembership, String> {
         }
         ProviderName::EntraId => required.tenants.clone_from(&arguments.entra_id_allowed_tenants),
         ProviderName::Google => {
-            let has_account = arguments.google_service_account_json.is_some();
+            let has_key = arguments.google_service_account_json.is_some();
+            if has_key && arguments.google_use_application_default_credentials {
+                return Err(
+                    "--google-service-account-json, --google-use-application-default-credentials: set only one"
+                        .to_owned(),
+                );
+            }
+            let has_account = has_key || arguments.google_use_application_default_credentials;
             let needs_directory =
                 has_account || arguments.google_use_organization_id || !arguments.google_groups.is_empty();
             if needs_directory && !(has_account && arguments.google_admin_email.is_some()) {
-                return Err(
-                    "--google-admin-email, --google-service-account-json: set both to read the directory"
-                        .to_owned(),
-                );
+                return Err("--google-admin-email: to read the directory, set this flag and either \
+                     --google-service-account-json or --google-use-application-default-credentials"
+                    .to_owned());
             }
             required.groups.clone_from(&arguments.google_groups);
         }

@@ -1,6 +1,6 @@
 //! Stores the secrets from the arguments in files, from which the configuration reads them.
 
-use std::{env, fs};
+use std::{env, fs, path::Path};
 
 use anyhow::{Context, bail};
 use sidecar_net::tls::system_ca_bundle;
@@ -20,6 +20,9 @@ pub(super) struct SecretPaths {
     pub(super) cookie_secret: String,
     pub(super) basic_auth_password: Option<String>,
     pub(super) github_token: Option<String>,
+    pub(super) google_credentials: Option<String>,
+    /// The server that has Google's default credentials if no file does, unless it is the usual one.
+    pub(super) google_metadata_host: Option<String>,
     pub(super) provider_ca_bundle: Option<String>,
 }
 
@@ -42,6 +45,8 @@ impl SecretFiles {
                 .unwrap_or_default(),
             basic_auth_password: secrets.resolve(&arguments.basic_auth_password, &None)?,
             github_token: secrets.resolve(&arguments.github_token, &None)?,
+            google_credentials: google_credentials_path(arguments),
+            google_metadata_host: non_empty_variable("GCE_METADATA_HOST"),
             provider_ca_bundle: secrets.ca_bundle_path(arguments)?,
         };
         Ok(secrets)
@@ -96,4 +101,20 @@ impl SecretFiles {
         self.files.push(file);
         Ok(path)
     }
+}
+
+/// Returns the key file, or the file in which Google's libraries would find the default credentials.
+fn google_credentials_path(arguments: &LoginArgs) -> Option<String> {
+    if !arguments.google_use_application_default_credentials {
+        return arguments.google_service_account_json.clone();
+    }
+    non_empty_variable("GOOGLE_APPLICATION_CREDENTIALS").or_else(|| {
+        let home = non_empty_variable("HOME")?;
+        let path = format!("{home}/.config/gcloud/application_default_credentials.json");
+        Path::new(&path).exists().then_some(path)
+    })
+}
+
+fn non_empty_variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -32,6 +32,10 @@ const ACCESS_WORDS: [&str; 12] = [
     "WORKSPACE",
 ];
 
+/// Boolean flags that oauth2-proxy declares as strings, so that their value may be the next argument.
+const STRING_SWITCHES: [&str; 2] =
+    ["google-use-application-default-credentials", "google-use-organization-id"];
+
 /// A setting that oauth2-proxy knows.
 #[derive(Clone, Copy)]
 enum Setting<'a> {
@@ -97,7 +101,9 @@ impl MergedFlags {
             };
             let value = value.or_else(|| {
                 if setting.is_switch() {
-                    Some("true".into())
+                    let is_value = |next: &OsString| !next.as_encoded_bytes().starts_with(b"-");
+                    let value = arguments.next_if(|next| STRING_SWITCHES.contains(&name) && is_value(next));
+                    value.or_else(|| Some("true".into()))
                 } else {
                     arguments.next_if(|next| !is_flag(next))
                 }

@@ -177,6 +177,18 @@ fn ignored_setting_warns_once() {
 }
 
 #[test]
+fn google_switches_accept_separate_value() {
+    for (value, expected) in [("true", true), ("false", false), ("", true)] {
+        let flags = format!(
+            "--google-use-organization-id {value} --google-use-application-default-credentials {value} {REQUIRED_FLAGS}"
+        );
+        let arguments = parse(&flags, &[], None).unwrap();
+        assert_eq!(arguments.google_use_organization_id, expected, "{value}");
+        assert_eq!(arguments.google_use_application_default_credentials, expected, "{value}");
+    }
+}
+
+#[test]
 fn no_flag_is_classified_twice() {
     let command = TestCli::command();
     let supported = command.get_arguments().filter_map(|arg| arg.get_long());
@@ -262,6 +274,18 @@ fn rejects_unsupported_or_invalid_settings() {
         ("--skip-auth-strip-headers=false", vec![], None, "could claim an identity"),
         ("--skip-oidc-discovery", vec![], None, "--login-url: required"),
         ("--provider=google --google-group=a", vec![], None, "--google-admin-email"),
+        (
+            "--provider=google --google-use-application-default-credentials",
+            vec![],
+            None,
+            "--google-admin-email",
+        ),
+        (
+            "--provider=google --google-use-application-default-credentials --google-service-account-json=a",
+            vec![],
+            None,
+            "set only one",
+        ),
         ("--auth-request-response-mode=form_post", vec![], None, "use query"),
         ("--whitelist-domain=a:0", vec![], None, "--whitelist-domain"),
         ("--cookie-name=a;b", vec![], None, "--cookie-name"),

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 
 /// Flags that do not affect who may log in, grouped by the reason why they are ignored.
-const IGNORED: [(&[&str], &str); 14] = [
+const IGNORED: [(&[&str], &str); 13] = [
     (
         &[
             "auth-logging-format",
@@ -65,13 +65,11 @@ const IGNORED: [(&[&str], &str); 14] = [
         &["tls-cipher-suite"],
         "only cipher suites with forward secrecy and authenticated encryption are offered",
     ),
-    (&["google-target-principal"], "it applies only to application default credentials"),
 ];
 
 /// Flags that affect access, each with its alternative.
-const REJECTED: [(&[&str], &str); 4] = [
+const REJECTED: [(&[&str], &str); 3] = [
     (&["alpha-config", "convert-config-to-alpha"], "use flags or --config, or write a SidecarPolicy"),
-    (&["google-use-application-default-credentials"], "use --google-service-account-json"),
     (&["oidc-public-key-file"], "publish the keys as a key set and use --oidc-jwks-url"),
     (&["signature-key"], "use --pass-authorization-header and verify the ID token in the application"),
 ];

@@ -32,12 +32,13 @@ pub(super) struct ApiClient {
     tls: Option<BackendTls>,
     headers: HeaderMap,
     timeout: Duration,
+    uses_proxy: bool,
 }
 
 impl ApiClient {
     pub(super) fn new(key_sets: JwksRegistry, tls: Option<BackendTls>) -> Self {
         let headers = HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json"))]);
-        Self { key_sets, tls, headers, timeout: ISSUER_REQUEST_TIMEOUT }
+        Self { key_sets, tls, headers, timeout: ISSUER_REQUEST_TIMEOUT, uses_proxy: true }
     }
 
     pub(super) fn key_sets(&self) -> &JwksRegistry {
@@ -62,6 +63,11 @@ impl ApiClient {
 
     pub(super) fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Ignores the forward proxy of the environment.
+    pub(super) fn without_proxy(self) -> Self {
+        Self { uses_proxy: false, ..self }
     }
 
     /// Sends a GET request and returns the response, whatever its status.
@@ -91,8 +97,9 @@ impl ApiClient {
 
     pub(super) fn endpoint(&self, url: &str) -> Result<RemoteEndpoint, IssuerError> {
         let url = url.parse().map_err(|error: ValueError| issuer_failure(error.to_string()))?;
-        let endpoint = self.key_sets.http_client(url, self.tls.as_ref()).map(RemoteEndpoint::with_proxy);
-        endpoint.map_err(|problem| issuer_failure(problem.to_string()))
+        let endpoint = self.key_sets.http_client(url, self.tls.as_ref());
+        let endpoint = endpoint.map_err(|problem| issuer_failure(problem.to_string()))?;
+        Ok(if self.uses_proxy { endpoint.with_proxy() } else { endpoint })
     }
 
     async fn send(&self, url: &str, method: Method, body: Bytes) -> Result<Response<Bytes>, IssuerError> {

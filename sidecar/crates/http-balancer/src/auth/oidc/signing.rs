@@ -27,13 +27,18 @@ pub(super) fn parse_rsa_key(pem: &str) -> Option<RsaKeyPair> {
     RsaKeyPair::from_pkcs8(&der).or_else(|_| RsaKeyPair::from_der(&der)).ok()
 }
 
-/// Adds a validity period and an ID to `claims`, and signs them with RS256.
-pub(super) fn sign_assertion(pem: &str, mut claims: Value) -> Result<String, IssuerError> {
-    let key = parse_rsa_key(pem)
-        .ok_or_else(|| issuer_failure("the private key is not an RSA key in PEM format"))?;
+pub(super) fn with_validity_period(mut claims: Value) -> Value {
     let now = unix_time_secs();
     claims["iat"] = now.into();
     claims["exp"] = (now + ASSERTION_LIFETIME_SECS).into();
+    claims
+}
+
+/// Adds a validity period and an ID to `claims`, and signs them with RS256.
+pub(super) fn sign_assertion(pem: &str, claims: Value) -> Result<String, IssuerError> {
+    let key = parse_rsa_key(pem)
+        .ok_or_else(|| issuer_failure("the private key is not an RSA key in PEM format"))?;
+    let mut claims = with_validity_period(claims);
     claims["jti"] = random_token().into();
     let [header, claims] =
         [json!({"alg": "RS256", "typ": "JWT"}), claims].map(|part| BASE64.encode(part.to_string()));

@@ -44,7 +44,9 @@ impl Provider {
         let credentials =
             file.map(|path| watched_file::read(path, MAX_CREDENTIALS_BYTES)).transpose().map_err(locate)?;
         let for_kind = |kind| credentials.as_deref().filter(|_| settings.kind == kind);
-        let directory = for_kind(ProviderKind::Google).map(|key| Directory::new(settings, key));
+        let has_credentials = credentials.is_some() || settings.default_credentials.is_some();
+        let directory = (settings.kind == ProviderKind::Google && has_credentials)
+            .then(|| Directory::new(settings, credentials.as_deref()));
         Ok(Self {
             settings: settings.clone(),
             api,

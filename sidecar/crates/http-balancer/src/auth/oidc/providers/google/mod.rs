@@ -1,49 +1,39 @@
 //! Reads groups and organization IDs from the Google Workspace directory, with a service account that
 //! impersonates an administrator.
 
+mod credentials;
+
 use crds::config::LoginProvider;
 use http::StatusCode;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use sidecar_net::problem::Problem;
 
+use self::credentials::{Credentials, exchange_assertion};
 use super::json::{MAX_PAGES, items, text, too_many_pages};
 use crate::auth::oidc::{
     api::{ApiClient, encode_component, parse_json},
     error_response::{IssuerError, issuer_failure},
     identity::IssuedIdentity,
-    signing::{parse_rsa_key, sign_assertion},
 };
 
 const DIRECTORY_URL: &str = "https://admin.googleapis.com/admin/directory/v1";
-const DEFAULT_TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
 
 /// The scopes that can read group memberships, least privileged first. The administrator has delegated one.
 const GROUP_SCOPES: [&str; 4] = ["group.member.readonly", "group.readonly", "group.member", "group"];
 
-/// The key file of a service account.
-#[derive(Deserialize)]
 pub(super) struct Directory {
-    client_email: String,
-    private_key: String,
-    token_uri: Option<String>,
+    credentials: Credentials,
 }
 
 impl Directory {
-    pub(super) fn new(settings: &LoginProvider, key_file: &[u8]) -> Result<Self, Problem> {
+    pub(super) fn new(settings: &LoginProvider, file: Option<&[u8]>) -> Result<Self, Problem> {
         if settings.admin_email.is_none() {
             return Err(Problem::new(
                 "the service account has no administrator to impersonate",
                 "set adminEmail",
             ));
         }
-        let directory = serde_json::from_slice::<Self>(key_file).ok();
-        directory.filter(|directory| parse_rsa_key(&directory.private_key).is_some()).ok_or_else(|| {
-            Problem::new(
-                "the file is not a service account key",
-                "download a key in JSON format from Google Cloud",
-            )
-        })
+        Ok(Self { credentials: Credentials::new(settings.default_credentials.as_ref(), file)? })
     }
 
     pub(super) async fn complete_identity(
@@ -80,15 +70,13 @@ impl Directory {
     }
 
     async fn request_token(&self, api: &ApiClient, settings: &LoginProvider) -> Result<String, IssuerError> {
-        let url = self.token_uri.as_deref().unwrap_or(DEFAULT_TOKEN_URL);
+        let signer = self.credentials.signer(api).await?;
         for scope in GROUP_SCOPES {
             let mut scopes = vec![format!("https://www.googleapis.com/auth/admin.directory.{scope}")];
             scopes.extend(settings.organization_id_scope.clone());
-            let claims = json!({"iss": self.client_email, "sub": settings.admin_email, "aud": url, "scope": scopes.join(" ")});
-            let assertion = sign_assertion(&self.private_key, claims)?;
-            let form =
-                [("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer"), ("assertion", &assertion)];
-            let response = api.post_form(url, &form).await?;
+            let claims = json!({"sub": settings.admin_email, "scope": scopes.join(" ")});
+            let url = signer.token_url();
+            let response = exchange_assertion(api, url, &signer.sign(claims).await?).await?;
             if !response.status().is_client_error() {
                 return Ok(text(&parse_json(url, &response)?["access_token"]).unwrap_or_default().to_owned());
             }
