@@ -93,6 +93,7 @@ class Instance:
         echo = json.loads(body)["echo"] if body.startswith(b'{"echo"') else {}
         return {
             "status": response.status,
+            "file": body if probe.path.startswith("/static/") and response.status < 300 else None,
             "request": identity_headers(echo),
             "response": identity_headers(response.headers),
         }
@@ -149,6 +150,7 @@ def run(command: list[str], ports: list[int], setup: Setup, server: Server, dire
         # Neither program may find the Google credentials of this machine.
         "GCE_METADATA_HOST": server.url.removeprefix("http://"),
         "HOME": str(directory / "home"),
+        "TMPDIR": str(directory),
         "HTTPS_PROXY": server.url,
         "HTTP_PROXY": server.url,
         "SSL_CERT_FILE": str(server.providers.ca_file),

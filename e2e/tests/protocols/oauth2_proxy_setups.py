@@ -275,6 +275,20 @@ PROVIDER_PAGES = [
         issuer="$SERVER/issuer/dex",
     ),
     Setup(
+        "oidc-dex-files",
+        VERIFIED,
+        "--provider oidc --oidc-issuer-url $SERVER/issuer/dex --upstream file://$DIR/#/static/",
+        issuer="$SERVER/issuer/dex",
+        probes=[
+            Probe("/static/emails", 403),
+            Probe("/static/emails", 200, "ada"),
+            Probe("/static/emails", 206, "ada", {"Range": "bytes=2-6"}),
+            Probe("/static/missing", 404, "ada"),
+            Probe("/static", 301, "ada"),
+            Probe("/emails", 404, "ada"),
+        ],
+    ),
+    Setup(
         "oidc-okta",
         "ada bob",
         config="""

@@ -17,8 +17,8 @@ pub(super) const WARNING_FLAG: &str = "startup-warning";
 #[derive(Clone, Args)]
 #[command(mut_args = allow_bool_value)]
 pub(in crate::command) struct LoginArgs {
-    /// URL of the application. With several URLs, requests are routed by path. Use static://202 to only
-    /// answer a reverse proxy's auth subrequests
+    /// URL of the application. With several URLs, requests are routed by path. Use file:///DIR/#/PREFIX/
+    /// to serve files, or static://202 to only answer a reverse proxy's auth subrequests
     #[arg(long = "upstream", value_name = "URL", env = "OAUTH2_PROXY_UPSTREAMS")]
     pub(super) upstreams: Vec<String>,
 

@@ -10,7 +10,12 @@ use crds::{
     units::{Address, Duration, HttpUrl, IpNetwork, ListenAddress, ValueError, redact_url},
 };
 
-use super::{arguments::LoginArgs, authentication::build_authentication, secrets::SecretPaths};
+use super::{
+    arguments::LoginArgs,
+    authentication::build_authentication,
+    file_server::{FileServer, FileUpstream},
+    secrets::SecretPaths,
+};
 
 /// The listener name in logs and metrics.
 const LISTENER_NAME: &str = "login";
@@ -20,7 +25,11 @@ const PRIVATE_NETWORKS: [&str; 7] =
     ["127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "::1/128", "fc00::/7"];
 
 /// Builds the configuration. An error names the offending flag.
-pub(super) fn build_config(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<SidecarConfig, String> {
+pub(super) fn build_config(
+    arguments: &LoginArgs,
+    secrets: &SecretPaths,
+    file_server: Option<&FileServer>,
+) -> Result<SidecarConfig, String> {
     let tls = arguments.tls_cert_file.as_ref().map(|certificate| ListenerTls {
         certificate_file: Some(certificate.clone()),
         key_file: arguments.tls_key_file.clone(),
@@ -43,7 +52,7 @@ pub(super) fn build_config(arguments: &LoginArgs, secrets: &SecretPaths) -> Resu
             (ListenAddress::Ip(address.ip()), Some(address.port()))
         }
     };
-    let (sites, routes) = build_sites_and_routes(arguments)?;
+    let (sites, routes) = build_sites_and_routes(arguments, file_server)?;
     let listener = HttpListener {
         address,
         port,
@@ -106,17 +115,27 @@ fn upstream_timeouts(arguments: &LoginArgs) -> HttpTimeouts {
 
 /// Returns one site per upstream URL and the routes that select them by path. A single upstream at `/` needs
 /// no route.
-fn build_sites_and_routes(arguments: &LoginArgs) -> Result<(Vec<Site>, Vec<HttpRoute>), String> {
+fn build_sites_and_routes(
+    arguments: &LoginArgs,
+    file_server: Option<&FileServer>,
+) -> Result<(Vec<Site>, Vec<HttpRoute>), String> {
     let mut sites = Vec::new();
     let mut routes = Vec::new();
-    for (text, number) in arguments.upstreams.iter().zip(1..) {
+    for (index, text) in arguments.upstreams.iter().enumerate() {
         if static_upstream_status(text).is_some() {
             continue;
         }
-        let name = format!("upstream{number}");
-        let (site, path) = build_site(arguments, &name, text).ok_or_else(|| {
+        let name = format!("upstream{}", index + 1);
+        let site = match FileUpstream::parse(text).zip(file_server) {
+            Some((upstream, server)) => {
+                let socket = format!("unix://{}", server.socket_path(index).display());
+                build_site(arguments, &name, &socket).map(|(site, _)| (site, upstream.route_prefix()))
+            }
+            None => build_site(arguments, &name, text),
+        };
+        let (site, path) = site.ok_or_else(|| {
             let remedy = match text.starts_with("file:") {
-                true => "serve the files with a web server, and use its URL",
+                true => "use one such as file:///var/www/#/static/",
                 false => "use one such as http://127.0.0.1:8080/",
             };
             format!("--upstream: {:?} is not a valid application URL; {remedy}", redact_url(text))

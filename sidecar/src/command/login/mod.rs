@@ -6,6 +6,7 @@
 mod arguments;
 mod authentication;
 mod config;
+mod file_server;
 mod flag_table;
 mod provider;
 mod secrets;
@@ -33,7 +34,10 @@ use sidecar_core::{
 
 pub(super) use self::arguments::{EXAMPLES, LoginArgs};
 pub use self::flag_table::render_flag_table;
-use self::secrets::{SecretFiles, SecretPaths};
+use self::{
+    file_server::FileServer,
+    secrets::{SecretFiles, SecretPaths},
+};
 use super::inline_config;
 use crate::runtime;
 
@@ -71,7 +75,8 @@ pub(super) fn execute(arguments: LoginArgs) -> anyhow::Result<()> {
     // The secret files exist only as long as this value lives.
     let secrets = SecretFiles::from_args(&arguments)?;
     let admin_address = config::admin_address(&arguments).map_err(|error| anyhow!(error))?;
-    let document = build_config_document(&arguments, &secrets.paths, admin_address)?;
+    let file_server = FileServer::start(&arguments.upstreams)?;
+    let document = build_config_document(&arguments, &secrets.paths, file_server.as_ref(), admin_address)?;
     log::init(log::Level::Info, None);
     for warning in collect_warnings(&arguments) {
         tracing::warn!("{warning}");
@@ -95,9 +100,10 @@ fn collect_warnings(arguments: &LoginArgs) -> Vec<String> {
 fn build_config_document(
     arguments: &LoginArgs,
     secrets: &SecretPaths,
+    file_server: Option<&FileServer>,
     admin_address: SocketAddr,
 ) -> anyhow::Result<ConfigDocument> {
-    let config = config::build_config(arguments, secrets).map_err(|error| anyhow!(error))?;
+    let config = config::build_config(arguments, secrets, file_server).map_err(|error| anyhow!(error))?;
     let mut config =
         serde_json::to_value(&config).context("failed to serialize the arguments as a configuration")?;
     if let Some(Value::Object(listener)) = config.pointer_mut("/http/0") {

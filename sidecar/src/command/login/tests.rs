@@ -31,7 +31,7 @@ fn parse(flags: &str, variables: &[(&str, &str)], file: Option<&str>) -> Result<
 
 /// Returns the listener that these settings produce, as JSON, or the error message.
 fn build_listener(flags: &str, variables: &[(&str, &str)], file: Option<&str>) -> Result<Value, String> {
-    let config = build_config(&parse(flags, variables, file)?, &SecretPaths::default())?;
+    let config = build_config(&parse(flags, variables, file)?, &SecretPaths::default(), None)?;
     Ok(serde_json::to_value(&config.http[0]).unwrap())
 }
 
@@ -157,7 +157,7 @@ fn accepts_helm_chart_settings() {
     let flags = "--http-address=0.0.0.0:4180 --https-address=0.0.0.0:4443 --metrics-address=0.0.0.0:44180";
     let file = "email_domains = [ \"*\" ]\nupstreams = [ \"file:///dev/null\" ]";
     let arguments = parse(flags, &variables, Some(file)).unwrap();
-    assert!(build_config(&arguments, &SecretPaths::default()).is_ok());
+    assert!(build_config(&arguments, &SecretPaths::default(), None).is_ok());
     assert_eq!(admin_address(&arguments).unwrap().to_string(), "0.0.0.0:44180");
     assert_eq!(collect_warnings(&arguments), Vec::<String>::new());
 }
@@ -233,10 +233,11 @@ fn validation_errors_name_the_flag() {
         let flags = REQUIRED_FLAGS.replace(original, replacement);
         let program = TestCli::try_parse_from(["login"].into_iter().chain(flags.split_whitespace())).unwrap();
         let secrets = SecretFiles::from_args(&program.login).unwrap();
-        let error = super::build_config_document(&program.login, &secrets.paths, program.login.admin_address)
-            .err()
-            .unwrap()
-            .to_string();
+        let error =
+            super::build_config_document(&program.login, &secrets.paths, None, program.login.admin_address)
+                .err()
+                .unwrap()
+                .to_string();
         assert!(error.starts_with(expected), "{error}");
     }
 }
@@ -290,7 +291,7 @@ fn rejects_unsupported_or_invalid_settings() {
         ("--whitelist-domain=a:0", vec![], None, "--whitelist-domain"),
         ("--cookie-name=a;b", vec![], None, "--cookie-name"),
         ("--http-address=a", vec![], None, "--http-address"),
-        ("--upstream=file:///a", vec![], None, "--upstream"),
+        ("--upstream=file://a/b", vec![], None, "--upstream"),
         ("--reverse-proxy --trusted-proxy-ip=a", vec![], None, "--trusted-proxy-ip"),
     ] {
         let error = build_listener(&format!("{REQUIRED_FLAGS} {flags}"), &variables, file).unwrap_err();
