@@ -108,7 +108,7 @@ test-s3: build ## Run S3 clients through the sidecar against MinIO
 test-protocols: build ## Test WebSocket, gRPC and ACME clients and a browser with the sidecar, and check instructions per request
 	hack/install-packages openssl chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
 	e2e/bench/instructions --limits $(DEBUG)/sidecar
-	e2e/bench/mesh-instructions $(DEBUG)/sidecar
+	e2e/bench/mesh-instructions --limits $(DEBUG)/sidecar
 	$(CARGO) test --workspace --test protocols
 	$(CARGO) test --workspace --lib in_browser::
 
