@@ -245,6 +245,14 @@ test-release: release ## Install the release outside the checkout: from its arch
 bench: ## Benchmark the webhook and sidecar, and compare with HAProxy, nginx and Envoy (the cluster must be down)
 	e2e/bench/run
 
+.PHONY: bench-headline
+bench-headline: ## Run the sidecar benchmarks that docs/performance.md reports
+	BENCH_ROUNDS=5 e2e/bench/run headline
+
+.PHONY: bench-mesh
+bench-mesh: ## Benchmark two sidecars with mutual TLS, and compare with pairs of HAProxies and Envoys
+	e2e/bench/run mesh
+
 .PHONY: bench-http
 bench-http: ## Run only the HTTP proxy benchmarks
 	e2e/bench/run http start
@@ -259,7 +267,7 @@ bench-operator: ## Benchmark the operator against a real API server with thousan
 	$(CARGO) bench --profile release --workspace --bench scale
 
 .PHONY: bench-kv
-bench-kv: ## Benchmark the key-value store: compared with Redis, in replicated groups, and its core alone
+bench-kv: ## Benchmark the key-value store: compared with Valkey and Redis, in replicated groups, and its core alone
 	e2e/bench/run kv
 
 .PHONY: bench-cache

@@ -14,7 +14,8 @@ Pipe = asyncio.Queue[tuple[float, bytes]]
 async def main(port: int, backend: int, delay: float, rate: float, requests_rate: float) -> None:
     async def serve(client: asyncio.StreamReader, responses: asyncio.StreamWriter) -> None:
         source, requests = await asyncio.open_connection("127.0.0.1", backend)
-        pipe: Pipe = asyncio.Queue(maxsize=64)
+        # The queue must hold all the bytes in flight, even if pieces are not full.
+        pipe: Pipe = asyncio.Queue(maxsize=max(64, int(4 * rate * delay / PIECE)))
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(pass_on(client, requests, requests_rate))

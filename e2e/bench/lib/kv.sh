@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Key-value store benchmarks: GET and PUT on loopback compared with Redis, clusters of stores on one machine,
-# and the gossip core.
+# Key-value store benchmarks: GET and PUT on loopback compared with Valkey and Redis, clusters of stores on
+# one machine, and the gossip core.
 
 KV_CLIENTS=32
 KV_VALUE=$(printf 'x%.0s' {1..100})
@@ -16,23 +16,24 @@ prepare_kv() {
 
 # Each connection has one request in flight, as in redis-benchmark.
 measure_kv_redis() {
-  local round program
-  free_port
-  PORTS[ours]=$PORT
-  free_port
-  PORTS[redis]=$PORT
+  local round program method
+  for program in ours valkey redis; do
+    free_port
+    PORTS[$program]=$PORT
+  done
   start ours "$WORK/sidecar" kv --port "${PORTS[ours]}" --log-level warn
   start redis redis-server --port "${PORTS[redis]}" --bind 127.0.0.1 --save "" --appendonly no
-  await_tcp_port ours "${PORTS[ours]}"
-  await_tcp_port redis "${PORTS[redis]}"
+  start valkey "$WORK/conda/valkey/bin/valkey-server" --port "${PORTS[valkey]}" --bind 127.0.0.1 --save "" --appendonly no
+  for program in ours valkey redis; do await_tcp_port "$program" "${PORTS[$program]}"; done
   cat >"$WORK/put.lua" <<<"wrk.method = 'PUT'; wrk.body = '$KV_VALUE'"
   chmod 644 "$WORK/put.lua"
   curl -sS --fail -X PUT --data-binary "$KV_VALUE" "http://127.0.0.1:${PORTS[ours]}/map?k=bench" || die "the initial PUT to the store failed"
   for ((round = 1; round <= ROUNDS; round++)); do
     say "GET and PUT of 100 B with $KV_CLIENTS connections, round $round of $ROUNDS"
-    for program in $(rotate "$round" ours redis); do
-      for method in get put; do
-        "run_kv_load_$program" "$method"
+    for program in $(rotate "$round" ours valkey redis); do
+      # Writing first gives the reads a value to return.
+      for method in put get; do
+        if [[ $program == ours ]]; then run_kv_load_ours "$method"; else run_kv_load_redis "$method" "$program"; fi
         sample "kv $method cpu" "$program" "$round" "$(divide "$CPU_US" "$REQUESTS")"
         sample "kv $method rate" "$program" "$round" "$RATE"
       done
@@ -51,14 +52,14 @@ run_kv_load_ours() {
   read -r REQUESTS RATE < <(awk '$2 == "requests" && $3 == "in" {total = $1} $1 == "Requests/sec:" {rate = $2} END {print total, rate}' "$output")
 }
 
-# redis-benchmark takes a request count instead of a duration.
+# run_kv_load_redis METHOD valkey|redis: redis-benchmark takes a request count instead of a duration.
 run_kv_load_redis() {
   local command=get output=$WORK/redis.out
   [[ $1 == get ]] || command=set
   REQUESTS=$((100000 * LOAD_SECONDS))
-  cpu_begin redis
-  timeout $((LOAD_SECONDS * 20 + 10)) "${AS_NOBODY[@]}" redis-benchmark -p "${PORTS[redis]}" -c "$KV_CLIENTS" -n "$REQUESTS" -d ${#KV_VALUE} -t "$command" --csv >"$output" 2>&1 ||
-    { cat "$output" >&2; die "redis-benchmark failed"; }
+  cpu_begin "$2"
+  timeout $((LOAD_SECONDS * 20 + 10)) "${AS_NOBODY[@]}" redis-benchmark -p "${PORTS[$2]}" -c "$KV_CLIENTS" -n "$REQUESTS" -d ${#KV_VALUE} -t "$command" --csv >"$output" 2>&1 ||
+    { cat "$output" >&2; die "redis-benchmark failed against $2"; }
   cpu_end
   RATE=$(awk -F '"' -v name="${command^^}" '$2 == name {print $4}' "$output")
   [[ -n $RATE ]] || { cat "$output" >&2; die "failed to parse redis-benchmark output"; }

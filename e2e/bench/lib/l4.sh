@@ -2,7 +2,6 @@
 # TCP benchmarks: throughput, connection rate and round trips through each proxy to a minimal server.
 
 L4_PROXIES=(ours-tcp haproxy-tcp haproxytcp-splice nginxstream)
-L4_IDLE_ROUNDS=3
 L4_IDLE_CONNECTIONS=10000
 
 # Starts the server, which sends, discards or echoes data on request.
@@ -24,7 +23,7 @@ prepare_tcp() {
   ((MAX_CONNECTIONS <= 25000)) || MAX_CONNECTIONS=25000
   # The sidecar reserves a quarter of its file descriptors.
   ((L4_IDLE_CONNECTIONS <= MAX_CONNECTIONS * 3 / 4 - 500)) || L4_IDLE_CONNECTIONS=$((MAX_CONNECTIONS * 3 / 4 - 500))
-  for name in direct "${L4_PROXIES[@]}"; do
+  for name in direct floor "${L4_PROXIES[@]}"; do
     free_port
     PORTS[$name]=$PORT
   done
@@ -71,6 +70,7 @@ start_l4() {
         render_config nginx-stream.conf
         start_nginx "$name" nginx-stream.conf
         ;;
+      floor) start_floor ;;
     esac
     await_tcp "$name" "$name"
   done
@@ -105,10 +105,10 @@ measure_l4_bulk() {
 # measure_l4_pingpong CONNECTIONS
 measure_l4_pingpong() {
   local round program
-  start_l4 "${L4_PROXIES[@]}"
+  start_l4 "${L4_PROXIES[@]}" floor
   for ((round = 1; round <= ROUNDS; round++)); do
     say "64 B ping-pong, $1 connections, round $round of $ROUNDS"
-    for program in $(rotate "$round" "${L4_PROXIES[@]}"); do
+    for program in $(rotate "$round" "${L4_PROXIES[@]}" floor); do
       run_streams "$program" pingpong "$1" "$LOAD_SECONDS"
       l4_sample "l4 pingpong $1 cpu" "$program" "$round" "$(divide "$CPU_US" "${RESULT[0]}")"
       l4_sample "l4 pingpong $1 rate" "$program" "$round" "${RESULT[1]}"
@@ -122,10 +122,10 @@ measure_l4_pingpong() {
 
 measure_l4_connect() {
   local round program
-  start_l4 "${L4_PROXIES[@]}"
+  start_l4 "${L4_PROXIES[@]}" floor
   for ((round = 1; round <= ROUNDS; round++)); do
     say "new connections, round $round of $ROUNDS"
-    for program in $(rotate "$round" "${L4_PROXIES[@]}"); do
+    for program in $(rotate "$round" "${L4_PROXIES[@]}" floor); do
       run_streams "$program" connect 8 "$LOAD_SECONDS"
       l4_sample "l4 connect cpu" "$program" "$round" "$(divide "$CPU_US" "${RESULT[0]}")"
       l4_sample "l4 connect rate" "$program" "$round" "$(divide "${RESULT[0]}" "$LOAD_SECONDS")"
@@ -135,9 +135,9 @@ measure_l4_connect() {
 
 # Excludes kernel memory, which is the same for all proxies.
 measure_l4_idle() {
-  local round program before reply pid
-  for ((round = 1; round <= L4_IDLE_ROUNDS; round++)); do
-    say "$L4_IDLE_CONNECTIONS idle connections, round $round of $L4_IDLE_ROUNDS"
+  local round program before reply pid rounds=$((ROUNDS < 3 ? ROUNDS : 3))
+  for ((round = 1; round <= rounds; round++)); do
+    say "$L4_IDLE_CONNECTIONS idle connections, round $round of $rounds"
     for program in ours-tcp haproxy-tcp nginxstream; do
       start_l4 "$program"
       before=$(rss_mib "$program")
@@ -163,5 +163,6 @@ l4_sample() {
     haproxy-tcp) sample "$1" haproxy "$3" "$4" ;;
     haproxytcp-splice) sample "$1" haproxy-splice "$3" "$4" ;;
     nginxstream) sample "$1" nginx "$3" "$4" ;;
+    floor) sample "$@" ;;
   esac
 }

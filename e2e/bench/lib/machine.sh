@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Checks the machine's prerequisites and describes it for the report.
 
-PACKAGES=(haproxy nginx-light:nginx libnginx-mod-stream:/usr/lib/nginx/modules/ngx_stream_module.so wrk
+PACKAGES=(haproxy nginx-light:nginx wrk
   postgresql-15:/usr/lib/postgresql/15/bin/initdb redis-server nghttp2-client:h2load curl openssl python3 gcc)
 
 # kube-proxy's rules make the kernel track every connection, on loopback too.
@@ -32,13 +32,28 @@ require_binaries() {
   STREAMS=${SIDECAR%/*}/streams
   [[ -x $SIDECAR ]] || die "$SIDECAR is missing or not executable"
   ENVOY=$("$REPO/hack/tool" envoy) || die "Envoy cannot be installed (see above)"
+  NGINX=$("$REPO/hack/tool" nginx) || die "nginx cannot be installed (see above)"
+  VALKEY=$("$REPO/hack/tool" valkey-server) || die "Valkey cannot be installed (see above)"
+}
+
+install_conda_peers() {
+  copy_from_conda nginx "${NGINX%/bin/*}" sbin/nginx lib/nginx/modules/ngx_stream_module.so
+  copy_from_conda valkey "${VALKEY%/bin/*}" bin/valkey-server
+}
+
+# copy_from_conda NAME PREFIX PROGRAM [FILE]...: copies a program and its libraries to $WORK/conda/NAME,
+# because the unprivileged user may not be able to read the tool cache.
+copy_from_conda() {
+  local file libraries
+  mapfile -t libraries < <(ldd "$2/$3" | sed -n 's|.* => .*/\.\./\(lib/[^ ]*\) .*|\1|p')
+  for file in "${@:3}" "${libraries[@]}"; do install -D -m 755 "$2/$file" "$WORK/conda/$1/$file"; done
 }
 
 describe_machine() {
   local load
   read -r load _ </proc/loadavg
   echo "$(date -u '+%Y-%m-%d %H:%M UTC'), $(nproc) CPUs, Linux $(uname -r), load average $load"
-  echo "HAProxy $(haproxy -v | sed -n 's/^HAProxy version \([^ ]*\).*/\1/p'), $(nginx -v 2>&1 | sed 's/.*: //'), Envoy $("$ENVOY" --version | sed -n 's|.*version: [^/]*/\([^/]*\)/.*|\1|p'), commit $(git -C "$REPO" rev-parse --short HEAD 2>/dev/null || echo unknown)$(dirty_suffix)"
+  echo "HAProxy $(haproxy -v | sed -n 's/^HAProxy version \([^ ]*\).*/\1/p'), $("$NGINX" -v 2>&1 | sed 's/.*: //'), Valkey $("$VALKEY" --version | sed 's/.* v=\([^ ]*\).*/\1/'), Envoy $("$ENVOY" --version | sed -n 's|.*version: [^/]*/\([^/]*\)/.*|\1|p'), commit $(git -C "$REPO" rev-parse --short HEAD 2>/dev/null || echo unknown)$(dirty_suffix)"
   awk -v load_average="$load" -v processors="$(nproc)" 'BEGIN {exit !(load_average > processors / 4)}' && say "the machine is not idle (load average $load): only trust ratios with a narrow spread"
   CPU_TICKS_AT_START=$(read_cpu_ticks)
 }

@@ -3,13 +3,12 @@
 # is restarted before the uploads and for each round.
 
 MEMORY_PROXIES=(ours haproxy nginx envoy)
-MEMORY_ROUNDS=3
 MEMORY_CONNECTIONS=1000
 
 measure_memory() {
-  local round program
-  for ((round = 1; round <= MEMORY_ROUNDS; round++)); do
-    say "resident memory, round $round of $MEMORY_ROUNDS"
+  local round program rounds=$((ROUNDS < 3 ? ROUNDS : 3))
+  for ((round = 1; round <= rounds; round++)); do
+    say "resident memory, round $round of $rounds"
     for program in "${MEMORY_PROXIES[@]}"; do
       start_proxy "$program"
       sleep 2

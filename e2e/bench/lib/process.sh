@@ -8,9 +8,12 @@ AS_NOBODY=(setpriv --no-new-privs --inh-caps=-all)
 ((EUID != 0)) || AS_NOBODY+=(--reuid=65534 --regid=65534 --clear-groups --bounding-set=-all)
 
 # start NAME COMMAND...: runs COMMAND in the background in $WORK. HAProxy requires an accessible working
-# directory.
+# directory. The process joins CGROUP if that is set.
 start() {
-  (cd "$WORK" && exec "${AS_NOBODY[@]}" "${@:2}") >"$WORK/$1.log" 2>&1 </dev/null &
+  (
+    [[ -z ${CGROUP:-} ]] || echo "$BASHPID" >"$CGROUP/cgroup.procs"
+    cd "$WORK" && exec "${AS_NOBODY[@]}" "${@:2}"
+  ) >"$WORK/$1.log" 2>&1 </dev/null &
   PID[$1]=$!
 }
 
@@ -73,10 +76,12 @@ free_port() {
   die "no free port between 20000 and 32000"
 }
 
-# process_pids NAME: prints the PIDs of the process and its children, such as nginx workers.
+# process_pids NAME: prints the PIDs of the process and its children, such as nginx workers. If NAME
+# is the first proxy of a mesh hop, the second is included.
 process_pids() {
   local stat line
   echo "${PID[$1]}"
+  [[ -z ${PID[$1-inbound]:-} ]] || echo "${PID[$1-inbound]}"
   for stat in /proc/[0-9]*/stat; do
     { read -r line <"$stat"; } 2>/dev/null || continue
     # The state and the parent PID follow the parenthesized command name.

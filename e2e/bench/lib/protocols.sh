@@ -3,8 +3,7 @@
 
 # measure_protocol tls|h2 DESCRIPTION
 measure_protocol() {
-  local round program peers=("haproxy-$1" "envoy-$1")
-  [[ $1 != tls ]] || peers+=(nginx-tls)
+  local round program peers=("haproxy-$1" "envoy-$1" "nginx-$1")
   sidecar_supports "ours-$1" || { skip "$2" "not supported by this sidecar: $SKIP_REASON"; return 0; }
   start_proxies "ours-$1" "${peers[@]}"
   for program in "ours-$1" "${peers[@]}"; do run_wrk "$program" 32 1; done

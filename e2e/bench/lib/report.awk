@@ -23,6 +23,7 @@ END {
     if (against[k] == "value") line(k, "reach")
     others = split(programs[k], other, "\t") - 1
     for (i = 1; i <= others; i++) if (other[i] != "ours") line(k, other[i])
+    if (!shown) line_without_peer(k)
   }
   print ""
 }
@@ -31,7 +32,7 @@ function line(k, peer,    n, i, ratios, ours, theirs, ratio, r, note) {
   ours = median_of(k, "ours"); ours_min = low; ours_max = high
   if (peer == "reach") {
     theirs = reach[k]; peer_min = theirs; peer_max = theirs
-    for (i = 1; i <= count[k, "ours"]; i++) ratios[++n] = sample[k, "ours", i] / theirs
+    for (i = 1; i <= count[k, "ours"]; i++) ratios[++n] = theirs > 0 ? sample[k, "ours", i] / theirs : 0
   } else {
     theirs = median_of(k, peer); peer_min = low; peer_max = high
     for (i = 1; i <= count[k, "ours"]; i++) {
@@ -42,7 +43,7 @@ function line(k, peer,    n, i, ratios, ours, theirs, ratio, r, note) {
   if (n == count[k, "ours"]) ratio = median(ratios, n)
   else { ratio = theirs > 0 ? ours / theirs : 0; low = ratio; high = ratio }
   ratio_min = low; ratio_max = high
-  note = assessment(k, peer, ratio, ours)
+  note = assessment(k, peer, ratio, ours, theirs)
   if (shown++) printf "%-68s %-4s %-22s", "", "", ""
   else printf "%-68s %-4s %-22s", name[k], unit[k], spread(ours, ours_min, ours_max, decimals[k])
   printf "  %-30s  %-24s  %s\n", peer == "reach" ? "-" : peer " " spread(theirs, peer_min, peer_max, decimals[k]), spread(ratio, ratio_min, ratio_max, 2), note
@@ -52,8 +53,15 @@ function line(k, peer,    n, i, ratios, ours, theirs, ratio, r, note) {
   print "}" >json
 }
 
+function line_without_peer(k,    ours) {
+  ours = median_of(k, "ours")
+  printf "%-68s %-4s %s\n", name[k], unit[k], spread(ours, low, high, decimals[k])
+  printf "{\"name\":\"%s\",\"unit\":\"%s\",\"ours\":%.4f,\"better\":\"%s\"", name[k], unit[k], ours, better[k] >json
+  printf ",\"ours_min\":%.4f,\"ours_max\":%.4f,\"rounds\":%d}\n", low, high, count[k, "ours"] >json
+}
+
 # Describes the target for this peer, if there is one, and whether it was met.
-function assessment(k, peer, ratio, ours,    text, limit, sign) {
+function assessment(k, peer, ratio, ours, theirs,    text, limit, sign) {
   if (peer == "reach") {
     is_reached = ours <= reach[k] + 0
     return "<= " reach[k] " " unit[k] ": " (is_reached ? "met" : "NOT met")
@@ -62,6 +70,8 @@ function assessment(k, peer, ratio, ours,    text, limit, sign) {
   limit = reach_of(k, peer)
   sign = better[k] == "higher" ? ">=" : "<="
   is_reached = sign == ">=" ? ratio >= limit + 0 : ratio <= limit + 0
+  # Noise can make an added latency zero or negative, which leaves no ratio.
+  if (theirs <= 0) { is_reached = 0; return sign " " limit ": no ratio" }
   text = sign " " limit ": " (is_reached ? "met" : "NOT met")
   if (next_reach[k] != "-" && index(against[k], peer) == 1) text = text ", stretch " next_reach[k] ": " (ratio <= next_reach[k] + 0 ? "met" : "not met")
   return text

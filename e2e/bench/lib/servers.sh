@@ -6,7 +6,7 @@ THREADS=2
 # Each name gets a port. Names that share the prefix before the first dash belong to one process, except that
 # the sidecar runs once per configuration.
 BACKEND_PORTS=(direct direct-2 direct-3 direct-tls direct-tls-2 direct-tls-3 direct-h2 direct-h2-2 direct-h2-3 direct-sink inbound inbound-mutual)
-PROXY_PORTS=(ours ours-tls ours-h2 ours-features ours-routes ours-clients ours-twice ours-mutual haproxy haproxy-splice haproxy-tls haproxy-h2 haproxy-clients nginx nginx-tls nginx-clients envoy envoy-tls envoy-h2)
+PROXY_PORTS=(ours ours-tls ours-h2 ours-features ours-routes ours-clients ours-twice ours-mutual haproxy haproxy-splice haproxy-tls haproxy-h2 haproxy-clients nginx nginx-tls nginx-h2 nginx-clients envoy envoy-tls envoy-h2 floor)
 declare -A PORTS=() ADMIN_PORTS=()
 EC_KEY=(-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes)
 
@@ -82,11 +82,25 @@ start_proxy() {
       await_response nginx "${PORTS[nginx]}" /small
       ;;
     envoy)
-      render_config envoy.yaml
-      start envoy "$WORK/envoy" -c "$WORK/envoy.yaml" --concurrency "$THREADS" --disable-hot-restart --log-level error
+      start_envoy envoy
       await_response envoy "${PORTS[envoy]}" /small
       ;;
+    floor)
+      start_floor
+      await_response floor "${PORTS[floor]}" /small
+      ;;
   esac
+}
+
+# start_envoy NAME: uses peers/NAME.yaml.
+start_envoy() {
+  render_config "$1.yaml"
+  start "$1" "$WORK/envoy" -c "$WORK/$1.yaml" --concurrency "$THREADS" --disable-hot-restart --log-level error
+}
+
+start_floor() {
+  [[ -f $WORK/floor ]] || gcc -O2 -pthread -o "$WORK/floor" "$BENCH/floor.c" || die "failed to compile floor.c"
+  start floor "$WORK/floor" "${PORTS[floor]}" "${PORTS[direct]}" "$THREADS"
 }
 
 # prepare_sidecar NAME: renders the configuration and sets SIDECAR_COMMAND. For example, `ours-tls` uses
@@ -117,17 +131,20 @@ sidecar_supports() {
 }
 
 # start_nginx NAME CONFIG: starts nginx with a separate directory for its PID file and temporary files.
+# Backends are the system's nginx, and proxies are the current release.
 start_nginx() {
+  local nginx=$WORK/conda/nginx/sbin/nginx
+  [[ $1 != backend && $1 != many ]] || nginx=nginx
   mkdir -p "$WORK/$1"
   chmod 777 "$WORK/$1"
-  start "$1" nginx -e stderr -p "$WORK/$1" -c "$WORK/$2"
+  start "$1" "$nginx" -e stderr -p "$WORK/$1" -c "$WORK/$2"
 }
 
 # process_of NAME: prints the name of the process that listens on the port NAME.
 process_of() {
   case $1 in
     direct*) echo backend ;;
-    ours*) echo "$1" ;;
+    ours* | *-mesh) echo "$1" ;;
     *) echo "${1%%-*}" ;;
   esac
 }

@@ -8,12 +8,13 @@ FIXED_RATE_FRACTION=0.7
 
 # measure_small CONNECTIONS
 measure_small() {
-  local round program
-  start_proxies "${SMALL_PROXIES[@]}"
-  for program in "${SMALL_PROXIES[@]}"; do run_wrk "$program" "$1" 1; done
+  local round program programs=("${SMALL_PROXIES[@]}")
+  (($1 > 32)) || programs+=(floor)
+  start_proxies "${programs[@]}"
+  for program in "${programs[@]}"; do run_wrk "$program" "$1" 1; done
   for ((round = 1; round <= ROUNDS; round++)); do
     say "1 KiB GET with $1 connections, round $round of $ROUNDS"
-    for program in $(rotate "$round" "${SMALL_PROXIES[@]}"); do
+    for program in $(rotate "$round" "${programs[@]}"); do
       run_wrk "$program" "$1" "$LOAD_SECONDS"
       sample "small $1 cpu" "$program" "$round" "$(divide "$CPU_US" "$REQUESTS")"
       sample "small $1 rate" "$program" "$round" "$RATE"
@@ -25,7 +26,7 @@ measure_small() {
     sample "small $1 rate" direct "$round" "$RATE"
     sample "small $1 p50" direct "$round" "$P50"
   done
-  for program in ours haproxy; do sample "small $1 memory" "$program" 1 "$(rss_mib "$program")"; done
+  for program in "${SMALL_PROXIES[@]}"; do sample "small $1 memory" "$program" 1 "$(rss_mib "$program")"; done
 }
 
 measure_rate() {

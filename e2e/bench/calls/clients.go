@@ -1,0 +1,177 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+const (
+	steadyCallers = 8
+	streamCount   = 32
+)
+
+var (
+	smallMessage = wrapperspb.Bytes(bytes.Repeat([]byte("x"), 100))
+	smallBody    = bytes.Repeat([]byte("x"), 1024)
+)
+
+func runHTTP(address string, duration time.Duration) error {
+	request := []byte("GET /small HTTP/1.1\r\nHost: " + address + "\r\n\r\n")
+	var callers []caller
+	for range steadyCallers {
+		connection, err := net.Dial("tcp", address)
+		if err != nil {
+			return err
+		}
+		reader := bufio.NewReader(connection)
+		callers = append(callers, func() error {
+			if _, err := connection.Write(request); err != nil {
+				return err
+			}
+			return readResponse(reader)
+		})
+	}
+	return callSteadily(callers, duration)
+}
+
+func readResponse(reader *bufio.Reader) error {
+	response, err := http.ReadResponse(reader, nil)
+	if err != nil {
+		return err
+	}
+	body, err := io.ReadAll(response.Body)
+	if err == nil && (response.StatusCode != http.StatusOK || !bytes.Equal(body, smallBody)) {
+		return fmt.Errorf("unexpected response: %s with %d bytes", response.Status, len(body))
+	}
+	return err
+}
+
+func runUnary(address string, duration time.Duration) error {
+	connection, err := connect(address)
+	if err != nil {
+		return err
+	}
+	call := func() error { return callEcho(connection) }
+	return callSteadily(slices.Repeat([]caller{call}, steadyCallers), duration)
+}
+
+func runStreams(address string, duration time.Duration) error {
+	connection, err := connect(address)
+	if err != nil {
+		return err
+	}
+	var streams []grpc.ClientStream
+	var callers []caller
+	for range streamCount {
+		stream, err := openStream(connection, "EchoEach")
+		if err != nil {
+			return err
+		}
+		streams = append(streams, stream)
+		callers = append(callers, func() error {
+			reply := new(wrapperspb.BytesValue)
+			if err := errors.Join(stream.SendMsg(smallMessage), stream.RecvMsg(reply)); err != nil {
+				return err
+			}
+			return checkEcho(reply)
+		})
+	}
+	callContinuously(callers, duration)
+	for _, stream := range streams {
+		if err := errors.Join(stream.CloseSend(), expectEnd(stream)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func runDownload(address string, duration time.Duration) error {
+	return timeTransfer(address, "Download", func(stream grpc.ClientStream) (int64, error) {
+		if err := errors.Join(stream.SendMsg(durationpb.New(duration)), stream.CloseSend()); err != nil {
+			return 0, err
+		}
+		return receiveAll(stream.RecvMsg)
+	})
+}
+
+func runUpload(address string, duration time.Duration) error {
+	return timeTransfer(address, "Upload", func(stream grpc.ClientStream) (int64, error) {
+		sent, err := sendFor(duration, stream.SendMsg)
+		received := new(wrapperspb.Int64Value)
+		if err := errors.Join(err, stream.CloseSend(), stream.RecvMsg(received)); err != nil {
+			return 0, err
+		}
+		if received.Value != sent {
+			return 0, fmt.Errorf("the server received %d of %d bytes", received.Value, sent)
+		}
+		return sent, expectEnd(stream)
+	})
+}
+
+func timeTransfer(address, method string, transfer func(grpc.ClientStream) (int64, error)) error {
+	connection, err := connect(address)
+	if err != nil {
+		return err
+	}
+	stream, err := openStream(connection, method)
+	if err != nil {
+		return err
+	}
+	start := time.Now()
+	size, err := transfer(stream)
+	if err == nil {
+		fmt.Println(size, time.Since(start).Microseconds())
+	}
+	return err
+}
+
+// connect returns a connection that has completed a call, so that no handshake is measured.
+func connect(address string) (*grpc.ClientConn, error) {
+	connection, err := grpc.NewClient("passthrough:///"+address,
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(), grpc.WithDisableRetry(),
+		grpc.WithStaticStreamWindowSize(windowSize), grpc.WithStaticConnWindowSize(windowSize))
+	if err != nil {
+		return nil, err
+	}
+	return connection, callEcho(connection)
+}
+
+func callEcho(connection *grpc.ClientConn) error {
+	reply := new(wrapperspb.BytesValue)
+	if err := connection.Invoke(context.Background(), "/bench.Calls/Echo", smallMessage, reply); err != nil {
+		return err
+	}
+	return checkEcho(reply)
+}
+
+func checkEcho(reply *wrapperspb.BytesValue) error {
+	if !bytes.Equal(reply.Value, smallMessage.Value) {
+		return fmt.Errorf("unexpected reply %q", reply.Value)
+	}
+	return nil
+}
+
+func openStream(connection *grpc.ClientConn, method string) (grpc.ClientStream, error) {
+	description := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
+	return connection.NewStream(context.Background(), description, "/bench.Calls/"+method)
+}
+
+func expectEnd(stream grpc.ClientStream) error {
+	if err := stream.RecvMsg(new(wrapperspb.BytesValue)); err != nil {
+		return ignoreEOF(err)
+	}
+	return errors.New("unexpected message at the end of a stream")
+}
