@@ -25,6 +25,9 @@ prepare_disk() {
   start_script distance "$BENCH/lib/distance.py" "${PORTS[distant]}" "${PORTS[direct]}" "$CACHE_DELAY_MS" "$CACHE_MB_PER_SECOND"
 }
 
+# Succeeds if the cache can store 1 GiB and still leave 5% of the volume free, as it always does.
+disk_has_room() { df -Pk "$WORK" | awk 'NR == 2 {exit !($4 > ($3 + $4) * 0.05 + 2 ^ 20)}'; }
+
 start_nginx_cache() {
   render_config nginx-cache.conf
   start_nginx nginxcache nginx-cache.conf
