@@ -9,6 +9,13 @@ pub const SMALL_BUFFER_SIZE: usize = 16 * 1024;
 /// Buffer size for bodies that are known to be large. A larger buffer saves system calls.
 pub const LARGE_BUFFER_SIZE: usize = 128 * 1024;
 
+/// Unused bytes at the start of a large buffer, which keep its data away from a page boundary.
+///
+/// glibc's `memcpy` uses `rep movsb`, which is 30 times slower on AMD Zen 3 and 4 if the destination is 1 to 31
+/// bytes further into its page than the source. Large allocations start on a page, so that would apply to every
+/// copy that puts data behind the short header of a TLS record or an HTTP/2 frame.
+const LARGE_BUFFER_PADDING: usize = 2048;
+
 /// Maximum idle buffers of each size in a thread's pool.
 const MAX_POOLED_SMALL: usize = 128;
 const MAX_POOLED_LARGE: usize = 8;
@@ -27,6 +34,8 @@ struct BufferPool {
 pub struct Buffer {
     /// The storage. It is fully initialized, so that it can be passed directly to a read.
     bytes: Vec<u8>,
+    /// Number of unused bytes at the start of the storage.
+    padding: usize,
     start: usize,
     end: usize,
 }
@@ -36,7 +45,9 @@ impl Buffer {
     /// possible.
     pub fn acquire(size: usize) -> Self {
         let bytes = POOL.with_borrow_mut(|pool| pool.free_list(size).0.pop());
-        Self { bytes: bytes.unwrap_or_else(|| vec![0; size]), start: 0, end: 0 }
+        let padding = padding_for(size);
+        let bytes = bytes.unwrap_or_else(|| vec![0; padding + size]);
+        Self { bytes, padding, start: padding, end: padding }
     }
 
     /// Copies `bytes` into a small buffer, truncating them to its capacity.
@@ -49,7 +60,7 @@ impl Buffer {
     }
 
     pub fn capacity(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() - self.padding
     }
 
     pub fn filled(&self) -> &[u8] {
@@ -63,7 +74,7 @@ impl Buffer {
     /// Returns the writable space after the data, which is empty if the buffer is full.
     pub fn spare_mut(&mut self) -> &mut [u8] {
         if self.is_empty() {
-            (self.start, self.end) = (0, 0);
+            (self.start, self.end) = (self.padding, self.padding);
         }
         &mut self.bytes[self.end..]
     }
@@ -84,12 +95,12 @@ impl Buffer {
         if self.end < self.bytes.len() {
             return true;
         }
-        if self.start > 0 {
-            self.bytes.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+        if self.start > self.padding {
+            self.bytes.copy_within(self.start..self.end, self.padding);
+            (self.start, self.end) = (self.padding, self.padding + self.end - self.start);
         } else {
-            let size = (self.bytes.len() * 2).min(max_capacity).max(self.bytes.len());
-            self.bytes.resize(size, 0);
+            let size = (self.capacity() * 2).min(max_capacity).max(self.capacity());
+            self.bytes.resize(self.padding + size, 0);
         }
         self.end < self.bytes.len()
     }
@@ -97,12 +108,16 @@ impl Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
+        let size = self.capacity();
+        if !matches!(size, SMALL_BUFFER_SIZE | LARGE_BUFFER_SIZE) || self.padding != padding_for(size) {
+            return;
+        }
         let bytes = std::mem::take(&mut self.bytes);
         // The pool may already be destroyed if the thread is exiting.
         let _ = POOL.try_with(|pool| {
             let mut pool = pool.borrow_mut();
-            let (free_list, max_pooled) = pool.free_list(bytes.len());
-            if matches!(bytes.len(), SMALL_BUFFER_SIZE | LARGE_BUFFER_SIZE) && free_list.len() < max_pooled {
+            let (free_list, max_pooled) = pool.free_list(size);
+            if free_list.len() < max_pooled {
                 free_list.push(bytes);
             }
         });
@@ -118,6 +133,10 @@ impl BufferPool {
             (&mut self.small, MAX_POOLED_SMALL)
         }
     }
+}
+
+fn padding_for(size: usize) -> usize {
+    if size == LARGE_BUFFER_SIZE { LARGE_BUFFER_PADDING } else { 0 }
 }
 
 #[cfg(test)]
@@ -156,6 +175,33 @@ mod tests {
         buffer.consume(1);
         assert!(buffer.ensure_spare(SMALL_BUFFER_SIZE * 2), "consumed space should be reclaimed");
         assert_eq!(buffer.filled().len(), SMALL_BUFFER_SIZE * 2 - 1);
+    }
+
+    #[test]
+    fn large_buffer_keeps_padding() {
+        let offset = |buffer: &Buffer| buffer.filled().as_ptr().addr() - buffer.bytes.as_ptr().addr();
+        let mut buffer = Buffer::acquire(LARGE_BUFFER_SIZE);
+        assert_eq!((buffer.capacity(), offset(&buffer)), (LARGE_BUFFER_SIZE, LARGE_BUFFER_PADDING));
+        let bytes: Vec<u8> = (0..LARGE_BUFFER_SIZE).map(|index| (index % 251) as u8).collect();
+        push(&mut buffer, &bytes);
+        assert!(!buffer.ensure_spare(LARGE_BUFFER_SIZE));
+        buffer.consume(3);
+        assert!(buffer.ensure_spare(LARGE_BUFFER_SIZE));
+        assert!(buffer.filled() == &bytes[3..]);
+        assert_eq!((buffer.spare_mut().len(), offset(&buffer)), (3, LARGE_BUFFER_PADDING));
+        buffer.consume(LARGE_BUFFER_SIZE);
+        assert_eq!((buffer.spare_mut().len(), offset(&buffer)), (LARGE_BUFFER_SIZE, LARGE_BUFFER_PADDING));
+    }
+
+    #[test]
+    fn pool_rejects_buffer_grown_to_large_size() {
+        let mut grown = Buffer::acquire(SMALL_BUFFER_SIZE);
+        while grown.ensure_spare(LARGE_BUFFER_SIZE) {
+            grown.mark_filled(LARGE_BUFFER_SIZE);
+        }
+        assert_eq!(grown.capacity(), LARGE_BUFFER_SIZE);
+        drop(grown);
+        assert_eq!(Buffer::acquire(LARGE_BUFFER_SIZE).spare_mut().len(), LARGE_BUFFER_SIZE);
     }
 
     #[test]

@@ -52,6 +52,10 @@ const MAX_UNSENT_BYTES: usize = 32 << 20;
 /// Written bytes are removed from the front of the output buffer once there are at least this many.
 const OUTPUT_COMPACTION_THRESHOLD_BYTES: usize = 256 * 1024;
 
+/// Unused bytes at the start of the output buffer. Without them, data would be copied to just past a page boundary
+/// on its way into the buffer and into a TLS record, which makes `memcpy` 30 times slower on AMD Zen 3 and 4.
+const OUTPUT_PADDING: usize = 64;
+
 /// Output buffer capacity that an idle connection retains.
 const IDLE_OUTPUT_CAPACITY: usize = 4 * 1024;
 
@@ -340,8 +344,8 @@ impl Connection {
             send_flow: SendFlow::new(),
             keepalive: keepalive::KeepaliveState::default(),
             has_pending_events: false,
-            output: Vec::new(),
-            output_offset: 0,
+            output: vec![0; OUTPUT_PADDING],
+            output_offset: OUTPUT_PADDING,
             stream_reset_rate_limiter: TokenBucket::new(
                 STREAM_RESET_BURST + u64::from(settings.max_streams),
                 STREAM_RESET_REFILL_INTERVAL,
@@ -412,16 +416,16 @@ impl Connection {
     pub fn consume_output(&mut self, count: usize) {
         self.output_offset += count;
         if self.output_offset >= self.output.len() {
-            self.output.clear();
-            self.output_offset = 0;
+            self.output.truncate(OUTPUT_PADDING);
+            self.output_offset = OUTPUT_PADDING;
             if self.streams.len() == 0 {
                 self.output.shrink_to(IDLE_OUTPUT_CAPACITY);
                 self.parser.release_idle_buffer();
                 self.streams.shrink_if_empty();
             }
         } else if self.output_offset >= OUTPUT_COMPACTION_THRESHOLD_BYTES.max(self.unsent_len()) {
-            self.output.drain(..self.output_offset);
-            self.output_offset = 0;
+            self.output.drain(OUTPUT_PADDING..self.output_offset);
+            self.output_offset = OUTPUT_PADDING;
         }
         self.has_pending_events |= self.send_flow.has_queued_streams();
     }
