@@ -16,7 +16,7 @@ use std::{
 use futures::FutureExt;
 use rustix::{
     io::Errno,
-    net::{SendFlags, sockopt},
+    net::{RecvFlags, SendFlags, recv, sockopt},
 };
 use socket2::Socket;
 use tokio::io::{
@@ -105,7 +105,8 @@ impl AsyncTcpStream {
         let mut ready = ready!(self.socket.poll_read_ready(context))?;
         let buffer = buffer();
         loop {
-            if let Ok(read) = ready.try_io(|socket| Ok(rustix::io::read(socket, &mut *buffer)?)) {
+            // Unlike `read`, `recv` does not pass through the kernel's file layer and its permission checks.
+            if let Ok(read) = ready.try_io(|socket| Ok(recv(socket, &mut *buffer, RecvFlags::empty())?.0)) {
                 let count = read?;
                 let is_full = count == buffer.len();
                 self.readiness_may_be_stale.store(is_full, Ordering::Relaxed);
@@ -234,6 +235,10 @@ impl AsyncWrite for AsyncTcpStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        // TLS writes most messages as a single slice, and `send` is cheaper than `writev`.
+        if let [slice] = slices {
+            return self.poll_write(context, slice);
+        }
         let length = slices.iter().map(|slice| slice.len()).sum();
         self.poll_write_with(context, length, |socket| Ok(rustix::io::writev(socket, slices)?))
     }
