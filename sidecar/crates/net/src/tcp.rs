@@ -163,6 +163,12 @@ impl AsyncTcpStream {
         self.socket.try_io(Interest::WRITABLE, |_| write())
     }
 
+    /// Writes without waiting, and lets the kernel hold the bytes back to share a packet with the next write. That
+    /// write must follow immediately.
+    pub fn try_write_before_more(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.try_write_with(|| Ok(rustix::net::send(self, bytes, SendFlags::NOSIGNAL | SendFlags::MORE)?))
+    }
+
     /// Returns `true` if the next byte is urgent data. Skips the system call if the readiness state rules
     /// that out.
     pub fn is_at_urgent_mark(&self) -> bool {

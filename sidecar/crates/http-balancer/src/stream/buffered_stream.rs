@@ -283,6 +283,20 @@ impl BufferedStream {
         Poll::Ready(Ok(body_written))
     }
 
+    /// Writes as much of the pending output as a plaintext socket takes, to be sent together with the next write.
+    pub(super) fn try_send_before_body(&mut self) -> io::Result<()> {
+        let Some(socket) = self.transport.as_tcp() else { return Ok(()) };
+        match socket.try_write_before_more(&self.output.bytes[self.output.sent..]) {
+            Ok(written) => {
+                self.bytes_written += written as u64;
+                self.output.advance(written);
+                Ok(())
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the total number of bytes written to the transport.
     pub(crate) fn bytes_written(&self) -> u64 {
         self.bytes_written

@@ -165,6 +165,15 @@ impl DiskRead {
         }
     }
 
+    /// Returns `true` if the next bytes were checked so recently that [`Self::poll_ready`] does not wait.
+    pub fn is_ready(&self) -> bool {
+        self.is_current_checked(self.store.now_ms())
+    }
+
+    fn is_current_checked(&self, now_ms: u64) -> bool {
+        self.current.as_ref().is_some_and(|(_, checked_at)| now_ms < checked_at + RECHECK_INTERVAL_MS)
+    }
+
     /// Ready once the next bytes, if there are any, can be read without waiting for the disk.
     pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StoreError>> {
         while !self.remaining.is_empty() {
@@ -177,8 +186,7 @@ impl DiskRead {
                 }
             }
             let now_ms = self.store.now_ms();
-            if self.current.as_ref().is_some_and(|(_, checked_at)| now_ms < checked_at + RECHECK_INTERVAL_MS)
-            {
+            if self.is_current_checked(now_ms) {
                 break;
             }
             self.current = None;

@@ -311,6 +311,9 @@ impl BodyPump {
             if self.is_fully_read() && self.pipe.as_ref().is_none_or(Pipe::is_empty) {
                 self.finish_body(sink).map_err(PumpError::Sink)?;
             }
+            if !sink.is_flushed() && self.is_sendfile_ready(source) {
+                sink.try_send_before_body().map_err(PumpError::Sink)?;
+            }
             if !sink.is_flushed() {
                 ready!(sink.poll_send(context, &[])).map_err(PumpError::Sink)?;
                 continue;

@@ -9,6 +9,13 @@ use super::{BodyPump, BodyReadState, PumpError};
 use crate::stream::{BufferedStream, CachedBodyStream, Transport};
 
 impl BodyPump {
+    /// Returns `true` if [`Self::poll_sendfile`] can send bytes without waiting for the disk.
+    pub(super) fn is_sendfile_ready(&self, source: &BufferedStream) -> bool {
+        let Transport::Cached(body) = &source.transport else { return false };
+        let is_on_disk = matches!(&**body, CachedBodyStream::Disk(reader) if reader.is_ready());
+        is_on_disk && matches!(self.read_state, BodyReadState::Length(1..)) && self.tap.is_none()
+    }
+
     /// Sends the rest of the body if it is on disk and the sink is a plaintext TCP socket. Returns `false` if
     /// the body has to be copied.
     pub(super) fn poll_sendfile(
