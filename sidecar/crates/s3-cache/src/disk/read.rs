@@ -3,7 +3,7 @@
 //! so slow clients cost no memory.
 
 use std::{
-    future::poll_fn,
+    future::{self, poll_fn},
     io,
     ops::Range,
     os::{fd::AsFd, unix::fs::FileExt},
@@ -85,6 +85,22 @@ impl DiskRead {
 
     pub fn remaining_len(&self) -> u64 {
         self.remaining.end - self.remaining.start
+    }
+
+    /// Loads and verifies the first extent if that is due. A later read continues the work if this is canceled, and
+    /// reports the error if it fails.
+    pub async fn prefetch(&mut self) {
+        let is_due = |extent: Extent| {
+            extent.verification.is_none_or(|last| self.started_at_ms >= last.at_ms + VERIFICATION_TTL_MS)
+        };
+        if !self.object.extent_at(self.remaining.start).is_some_and(is_due) {
+            return;
+        }
+        if let Err(error) = poll_fn(|context| self.poll_ready(context)).await {
+            self.pending = Some(future::ready(Err(error)).boxed());
+        }
+        // The read may start much later, so it must check again that the file is unmodified.
+        self.current = None;
     }
 
     /// Reads all remaining bytes into `buffer`, which must have exactly their length.

@@ -1,4 +1,4 @@
-use std::path::Path;
+use std::{os::unix::fs::FileExt, path::Path};
 
 use bytes::Bytes;
 use crds::config;
@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{
     index_file::{self, IndexEntry},
-    segment::ExtentSpan,
+    segment::{Extent, ExtentSpan},
     *,
 };
 
@@ -82,4 +82,48 @@ async fn hung_reads_time_out_until_disk_recovers() {
     testkit::wait_until("reads are enabled again", || cache.are_reads_enabled()).await;
     cache.read(object, 0..4, true).unwrap().read_all(&mut buffer).await.unwrap();
     assert_eq!(&buffer, b"body");
+}
+
+/// Returns a cache with one object whose bytes have never been verified, as after a restart.
+async fn open_with_unverified_object(directory: &Path) -> (Arc<DiskCache>, Arc<DiskObject>) {
+    let settings = resolve(&json!({"directory": directory}), &[]).unwrap();
+    let cache = DiskCache::open(settings, &CacheStoreMetrics::default()).unwrap();
+    cache.start_fill(KEY, &version(), true, 0..4).unwrap().push(b"body");
+    cache.flush().await;
+    let object = cache.lookup(&KEY).unwrap();
+    let extent = object.extent_at(0).unwrap();
+    object.remove_extents_in(&extent.segment);
+    object.insert(Extent { verification: None, ..extent });
+    (cache, object)
+}
+
+#[tokio::test]
+async fn prefetch_verifies_first_extent() {
+    let directory = tempfile::tempdir().unwrap();
+    let (cache, object) = open_with_unverified_object(directory.path()).await;
+    let mut read = cache.read(Arc::clone(&object), 0..4, true).unwrap();
+    read.prefetch().await;
+    assert!(object.extent_at(0).unwrap().verification.is_some());
+    let mut buffer = [0; 4];
+    read.read_all(&mut buffer).await.unwrap();
+    assert_eq!(&buffer, b"body");
+}
+
+#[tokio::test]
+async fn read_reports_damage_before_or_after_prefetch() {
+    for is_damaged_first in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let (cache, object) = open_with_unverified_object(directory.path()).await;
+        let segment = object.extent_at(0).unwrap().segment;
+        let mut read = cache.read(object, 0..4, true).unwrap();
+        if !is_damaged_first {
+            read.prefetch().await;
+        }
+        // The new length reveals the change even if the file's timestamp stays the same.
+        segment.file.write_all_at(b"damage", 0).unwrap();
+        if is_damaged_first {
+            read.prefetch().await;
+        }
+        assert!(matches!(read.read_all(&mut [0; 4]).await, Err(StoreError::Corrupt)), "{is_damaged_first}");
+    }
 }

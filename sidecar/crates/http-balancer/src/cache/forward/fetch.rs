@@ -4,7 +4,7 @@
 //! starts. Otherwise the request is forwarded unchanged, and the object is looked up in the store's index at
 //! the same time.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{mem, pin::pin, sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 
@@ -133,7 +133,7 @@ impl CacheForwarder<'_> {
     /// Revalidates a cached object with the origin while the read from the cache is in progress.
     async fn revalidate(
         &mut self,
-        pending: PendingRead,
+        mut pending: PendingRead,
         condition: &[u8],
     ) -> Result<UpstreamExchange, ForwardError> {
         let cached = Arc::clone(&pending.record);
@@ -148,7 +148,7 @@ impl CacheForwarder<'_> {
             edits: RequestEdits { extra_lines: &extra, ..self.upstream_request.edits },
             ..self.upstream_request
         };
-        let exchange = self.send(upstream_request).await?;
+        let exchange = pending.prefetch_during(pin!(self.send(upstream_request))).await?;
         if self.response.status == 412 && self.request().fields.get("if-match").is_some() {
             // Either the object has changed, or the origin rejects the client's `If-Match` combined with our
             // `If-None-Match`.

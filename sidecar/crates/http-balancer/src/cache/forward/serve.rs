@@ -1,7 +1,9 @@
 //! Serves responses from the disk or the bucket.
 
 use std::{
+    future,
     ops::Range,
+    pin::Pin,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -53,6 +55,23 @@ pub(super) enum ServeReason<'a> {
     Public { age: Duration },
     /// The caller has a grant, with these headers of its own.
     Granted { age: Duration, headers: &'a HeaderFields },
+}
+
+impl PendingRead {
+    /// Advances a read from the disk until `other` completes. A read from the bucket advances by itself.
+    pub(super) async fn prefetch_during<F: Future>(&mut self, other: Pin<&mut F>) -> F::Output {
+        let prefetch = async {
+            if let BodyRead::Disk(read) = &mut self.body {
+                read.prefetch().await;
+            }
+            future::pending().await
+        };
+        tokio::select! {
+            biased;
+            output = other => output,
+            never = prefetch => never,
+        }
+    }
 }
 
 impl CacheForwarder<'_> {
