@@ -20,8 +20,9 @@ use std::{
 use arc_swap::Guard;
 use sha2::{Digest, Sha256};
 use tokio::{
+    sync::Semaphore,
     task::spawn_blocking,
-    time::{MissedTickBehavior, interval},
+    time::{MissedTickBehavior, interval, timeout},
 };
 
 pub use self::{
@@ -32,6 +33,15 @@ use crate::problem::Problem;
 
 /// How often files are polled, and how long a file must be unchanged before it is read.
 pub const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a poll waits for other polls to finish. After that, it runs alongside them.
+const MAX_TURN_WAIT: Duration = Duration::from_millis(20);
+
+thread_local! {
+    /// Makes the polls of a runtime take turns. They are due at the same time, so each would otherwise keep a
+    /// blocking thread of its own alive.
+    static POLL_TURN: Arc<Semaphore> = Arc::new(Semaphore::new(1));
+}
 
 /// A value that can be parsed from a file.
 pub trait FileContent: Sized {
@@ -141,6 +151,7 @@ pub async fn poll_until(mut poll: impl FnMut() -> ControlFlow<()> + Send + 'stat
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        let _turn = timeout(MAX_TURN_WAIT, POLL_TURN.with(Arc::clone).acquire_owned()).await;
         // A network file system or a FIFO may block, which must not stall other tasks.
         match spawn_blocking(move || (poll(), poll)).await {
             Ok((ControlFlow::Continue(()), next)) => poll = next,
@@ -165,7 +176,7 @@ mod tests {
         },
     };
 
-    use tokio::time::{sleep, timeout};
+    use tokio::time::sleep;
 
     use super::*;
 
@@ -286,14 +297,31 @@ mod tests {
         assert_eq!(polls.load(Ordering::Relaxed), 4, "polling should stop after the drop");
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn polls_take_turns() {
+        let running = Arc::<AtomicU32>::default();
+        let overlaps = Arc::<AtomicU32>::default();
+        let poll_once = || {
+            let (running, overlaps) = (Arc::clone(&running), Arc::clone(&overlaps));
+            poll_until(move || {
+                overlaps.fetch_add(running.fetch_add(1, Ordering::SeqCst), Ordering::SeqCst);
+                std::thread::sleep(Duration::from_millis(50));
+                running.fetch_sub(1, Ordering::SeqCst);
+                ControlFlow::Break(())
+            })
+        };
+        tokio::join!(poll_once(), poll_once(), poll_once());
+        assert_eq!(overlaps.load(Ordering::SeqCst), 0);
+    }
+
     #[tokio::test]
-    async fn blocked_poll_does_not_stall_runtime() {
+    async fn blocked_poll_does_not_stall_other_polls() {
         let (release, blocker) = mpsc::channel::<()>();
         let polling = tokio::spawn(poll_until(move || {
             let _ = blocker.recv();
             ControlFlow::Break(())
         }));
-        tokio::spawn(async {}).await.unwrap();
+        tokio::spawn(poll_until(|| ControlFlow::Break(()))).await.unwrap();
         assert!(!polling.is_finished());
         drop(release);
         polling.await.unwrap();
