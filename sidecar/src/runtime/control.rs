@@ -257,7 +257,10 @@ impl ControlLoop {
             self.publish_config_status();
             return self.metrics.record_config_applied(None, self.failed_listeners.is_empty());
         }
-        let loaded = match on_new_thread(|| load(&document.bytes, self.admin_address)) {
+        let loaded = on_new_thread(|| load(&document.bytes, self.admin_address));
+        // Long-lived values would otherwise reuse the parser's pages, and keep all of them resident.
+        sidecar_net::release_free_memory();
+        let loaded = match loaded {
             Ok(loaded) => loaded,
             Err(rejected) => {
                 return self.reject_config(origin, document, &rejected.problems);
