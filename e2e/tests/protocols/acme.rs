@@ -63,11 +63,22 @@ impl<'a> AcmeFixture<'a> {
         ([127, 0, 0, 1], self.tls_port).into()
     }
 
-    /// Forces immediate renewal of a host's certificate.
-    fn force_renewal(&self, pebble: &Pebble, certificate: &CertificateDer<'_>, host: &str) -> Result<()> {
+    /// Forces immediate renewal of a host's certificate, and returns the new one.
+    fn force_renewal(
+        &self,
+        pebble: &Pebble,
+        certificate: &CertificateDer<'_>,
+        host: &str,
+    ) -> Result<CertificateDer<'static>> {
         pebble.request_renewal(certificate)?;
-        // Delete the cached renewal info, which would otherwise stay valid for hours.
-        Ok(fs::remove_file(self.state_dir.join(format!("acme/certificates/{host}.json")))?)
+        let history = self.state_dir.join(format!("acme/certificates/{host}.json"));
+        retry_with_timeout(STEP_TIMEOUT, "a renewed certificate", || {
+            // The cached renewal info stays valid for hours, and a query in flight can write it again.
+            if history.exists() {
+                fs::remove_file(&history)?;
+            }
+            Ok(Some(pebble.served_certificate(self.address(), host)?).filter(|next| next != certificate))
+        })
     }
 }
 
@@ -100,9 +111,6 @@ fn certificates_persist_and_renew_on_request() -> Result<()> {
         sidecar.log()
     );
     fixture.force_renewal(&pebble, &first, "a.test")?;
-    retry_with_timeout(STEP_TIMEOUT, "a renewed certificate", || {
-        Ok(Some(served_cert("a.test")?).filter(|next| *next != first))
-    })?;
     ensure!(
         pebble.count_log_lines("is a replacement of") > 0,
         "the order does not name the certificate that it replaces: {}",
@@ -132,10 +140,7 @@ fn browser_accepts_renewed_certificate() -> Result<()> {
         "the browser received a different certificate: {}",
         sidecar.log()
     );
-    fixture.force_renewal(&pebble, &first, "a.test")?;
-    let next = retry_with_timeout(STEP_TIMEOUT, "a renewed certificate", || {
-        Ok(Some(served_cert()?).filter(|next| *next != first))
-    })?;
+    let next = fixture.force_renewal(&pebble, &first, "a.test")?;
     browser.reconnect()?;
     ensure!(
         browser.certificate()? == next,
