@@ -277,7 +277,8 @@ PROVIDER_PAGES = [
     Setup(
         "oidc-dex-files",
         VERIFIED,
-        "--provider oidc --oidc-issuer-url $SERVER/issuer/dex --upstream file://$DIR/#/static/",
+        "--provider oidc --oidc-issuer-url $SERVER/issuer/dex --upstream file://$DIR/#/static/ "
+        "--skip-provider-button=false",
         issuer="$SERVER/issuer/dex",
         probes=[
             Probe("/static/emails", 403),
