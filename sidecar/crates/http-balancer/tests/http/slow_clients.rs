@@ -38,8 +38,12 @@ async fn start_with_large_response(config: Value) -> (MockBackend, TestSidecar) 
 
 /// Connects with a small receive buffer.
 async fn connect(sidecar: &TestSidecar) -> TcpStream {
+    connect_with_buffer(sidecar, 1 << 16).await
+}
+
+async fn connect_with_buffer(sidecar: &TestSidecar, buffer_size: u32) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
-    socket.set_recv_buffer_size(1 << 16).unwrap();
+    socket.set_recv_buffer_size(buffer_size).unwrap();
     with_step_timeout("connecting", socket.connect(sidecar.address())).await.unwrap()
 }
 
@@ -148,12 +152,18 @@ async fn drain_waits_for_send_buffers_to_flush() {
 async fn slow_reader_does_not_hit_idle_timeout() {
     const HTTP1_REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
     const SECOND_HTTP2_REQUEST: &[u8] = b"\x00\x00\x06\x01\x05\x00\x00\x00\x03\x82\x86\x84\x01\x01a";
-    let (_backend, sidecar) = start_with_large_response(json!({"timeouts": {"idle": "3s"}})).await;
-    let http1 = start_download(&sidecar, HTTP1_REQUEST).await;
-    let http2 = start_download(&sidecar, HTTP2_REQUEST).await;
     // Each response is recognized by its start: the status line, or the type of a HEADERS frame.
-    let clients = [(http1, HTTP1_REQUEST, 0, &b"HTTP/1.1 200"[..]), (http2, SECOND_HTTP2_REQUEST, 3, &[1])];
-    let downloads = clients.map(async |(mut stream, next_request, offset, expected)| {
+    let clients = [
+        (HTTP1_REQUEST, HTTP1_REQUEST, 0, &b"HTTP/1.1 200"[..]),
+        (HTTP2_REQUEST, SECOND_HTTP2_REQUEST, 3, &[1]),
+    ];
+    let downloads = clients.map(async |(request, next_request, offset, expected)| {
+        let (_backend, sidecar) = start_with_large_response(json!({"timeouts": {"idle": "3s"}})).await;
+        // The sidecar sees progress only when TCP reopens the window, which on loopback requires reading most
+        // of the receive buffer. With this size, that takes two reads, far less than the idle timeout.
+        let mut stream = connect_with_buffer(&sidecar, 1 << 14).await;
+        stream.write_all(request).await.unwrap();
+        let mut stream = read_until_sent(&sidecar, stream).await;
         let mut received = Vec::new();
         let mut buf = vec![0; 1 << 14];
         let mut ticker = interval(Duration::from_millis(300));
