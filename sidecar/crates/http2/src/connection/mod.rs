@@ -96,6 +96,10 @@ const CRITICAL_MEMORY_PRESSURE_WINDOW: u32 = 16 * 1024;
 /// memory.
 const MAX_STREAM_WINDOW_UNDER_PRESSURE: u32 = 256 * 1024;
 
+/// A stream's WINDOW_UPDATE is sent at the latest after this many bytes have been consumed. A distant peer
+/// cannot use the part of the window that is held back, which lowers its throughput.
+const MAX_PENDING_WINDOW_INCREMENT: u32 = 128 * 1024;
+
 /// Unsent bytes above which no more data is accepted from the caller.
 const DATA_BACKPRESSURE_THRESHOLD_BYTES: usize = 64 * 1024;
 
@@ -1473,7 +1477,8 @@ impl Connection {
         let Some(stream) = self.streams.get(id) else { return };
         stream.pending_window_increment += count;
         let window = self.recv_flow.stream_window + stream.recv_window_growth;
-        let threshold = if window > 2 * INITIAL_WINDOW { window / 4 } else { window / 2 };
+        let fraction = if window > 2 * INITIAL_WINDOW { window / 4 } else { window / 2 };
+        let threshold = fraction.min(MAX_PENDING_WINDOW_INCREMENT);
         if stream.pending_window_increment < threshold || stream.is_reset || stream.receive_ended {
             return;
         }

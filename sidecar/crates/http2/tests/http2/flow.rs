@@ -81,7 +81,7 @@ fn stream_windows_grow_within_connection_window() {
             harness.connection.release_capacity(stream, 16_384);
         }
         harness.collect_output();
-        // Up to a quarter of the window has not been returned yet.
+        // Part of the window has not been returned yet.
         take_window_increments(harness, stream.wire_id()).saturating_sub(640 * 16_384).div_ceil(1 << 20)
     };
     assert_eq!(grow(&mut harness, streams[0]), 3);
@@ -89,6 +89,26 @@ fn stream_windows_grow_within_connection_window() {
     assert_eq!(grow(&mut harness, streams[2]), 0);
     harness.connection.release_stream(streams[0], Reason::CANCEL);
     assert_eq!(grow(&mut harness, streams[3]), 3);
+}
+
+#[test]
+fn distant_sender_can_use_nearly_whole_window_per_round_trip() {
+    const WINDOW: u32 = 4 << 20;
+    let mut harness = Harness::server_with(Settings { initial_stream_window: WINDOW, ..LARGE_WINDOWS });
+    let stream = open_streams(&mut harness, [1].into_iter())[0];
+    let mut credit = WINDOW;
+    for round_trip in 0..5 {
+        while credit > 0 {
+            // The frame size does not divide the window, so some credit is always held back.
+            let size = credit.min(16_000);
+            harness.feed(&frame(DATA, 0, 1, &vec![0; size as usize])).unwrap();
+            harness.connection.release_capacity(stream, size as usize);
+            credit -= size;
+        }
+        harness.collect_output();
+        credit = take_window_increments(&mut harness, 1);
+        assert!(credit > WINDOW / 100 * 95, "round trip {round_trip}: {credit}");
+    }
 }
 
 #[test]
