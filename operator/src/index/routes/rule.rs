@@ -143,8 +143,11 @@ fn parse_filters(owner: &Value, route: &HttpRoute) -> Result<(Vec<RouteFilter>, 
         filters.push(filter);
         mirrors.extend(value.pointer("/requestMirror/backendRef").map(from_json::<BackendRef>).transpose()?);
     }
+    // gRPC method matches may be converted later, and the filters must be valid for that stricter form too.
+    let mut converted = HttpRoute { matches: route.matches.clone(), ..HttpRoute::default() };
+    converted.matches.iter_mut().for_each(RouteMatch::convert_grpc_method_to_path);
     if let Some((message, _)) =
-        (0..filters.len()).find_map(|index| route.describe_invalid_filter_in(&filters, index))
+        (0..filters.len()).find_map(|index| converted.describe_invalid_filter_in(&filters, index))
     {
         return Err(message.to_owned());
     }

@@ -147,6 +147,21 @@ fn rule(match_strategy: impl Strategy<Value = Value>) -> impl Strategy<Value = V
         })
 }
 
+#[test]
+fn sidecar_accepts_prefix_rewrite_with_grpc_method_match() {
+    let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/v2"});
+    let filters = json!([{"type": "URLRewrite", "urlRewrite": {"path": path}}]);
+    let matches = json!([{"method": {"method": "Get"}}]);
+    for rule in [
+        json!({"matches": matches, "filters": filters, "backendRefs": [{"name": "web", "port": 80}]}),
+        json!({"matches": matches, "backendRefs": [{"name": "web", "port": 80, "filters": filters}]}),
+    ] {
+        let index = index();
+        add_route::<true>(&index, &[rule]);
+        assert_eq!(sidecar_errors(&index), [""; 0]);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
