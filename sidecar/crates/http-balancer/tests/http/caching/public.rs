@@ -5,13 +5,15 @@ use tempfile::TempDir;
 use testkit::s3::MockS3;
 
 use super::support::{cache_listener, disk_cache_listener};
-use crate::support::{HttpMessage, MockBackend, TestSidecar, TestSite, stop_backend, with_step_timeout};
+use crate::support::{
+    HttpMessage, MockBackend, TestSidecar, TestSite, stop_backend, wait_until, with_step_timeout,
+};
 
 const FRESH: &str = "Cache-Control: max-age=3600\r\n";
 
 struct PublicCache {
     sidecar: TestSidecar,
-    _store: MockS3,
+    store: MockS3,
     _directory: TempDir,
 }
 
@@ -28,7 +30,7 @@ impl PublicCache {
         let sidecar =
             TestSidecar::start_with(listener, None, vec![TestSite::new("primary", &[backend.address])]);
         sidecar.wait_ready().await;
-        Self { sidecar, _store: store, _directory: directory }
+        Self { sidecar, store, _directory: directory }
     }
 
     async fn send(&self, method: &str, path: &str, headers: &str) -> HttpMessage {
@@ -83,6 +85,10 @@ async fn answers_every_read_during_outage() {
         let is_cached = |response: HttpMessage| {
             response.header("cache-status").is_some_and(|s| s.contains("hit") || s.contains("304"))
         };
+        // A response can be a hit while it is still being uploaded, but it survives an outage only once stored.
+        cache.send("GET", "/a", "").await;
+        let is_stored = || is_on_disk || !cache.store.state().cache_index_keys().is_empty();
+        wait_until("the response is stored", is_stored).await;
         with_step_timeout("a hit", async { while !is_cached(cache.send("GET", "/a", "").await) {} }).await;
         stop_backend(origin).await;
         for (method, headers, status, body) in [
