@@ -320,13 +320,21 @@ mod privileged {
             process.read_until_hit("/b/changing").await;
         }
         let filler = process.directory.path().join("filler");
+        // Keep appending, so that the filler takes all the space that the cache frees by evicting.
+        let mut file = fs::File::create(&filler).unwrap();
+        let mut version = 10;
         let is_reported = async {
             while !process.sidecar.log().contains("the disk is nearly full") {
-                fs::write(&filler, vec![0; 9 * MIB]).unwrap_err();
-                process.count_hits().await;
+                std::io::copy(&mut std::io::repeat(0), &mut file).unwrap_err();
+                // A new version is always a miss, which the cache tries to store.
+                version += 1;
+                process.put("/b/changing", pattern(1000), version);
+                process.read("/b/changing", None).await;
             }
         };
         with_step_timeout("the full disk to be reported", is_reported).await;
+        process.count_hits().await;
+        drop(file);
         fs::remove_file(filler).unwrap();
         process.read_until_cached().await;
     }
