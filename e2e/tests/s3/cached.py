@@ -224,7 +224,8 @@ def wait_until_cacheable() -> None:
 def duckdb_saves_origin_bytes() -> None:
     db = connect_duckdb(DIRECT)
     for number in range(4):
-        rows = f"SELECT {number} AS number, random() AS random, random() AS other FROM range(500000)"
+        # The query needs every column. DuckDB sometimes fetches an unused one, which the first run may have skipped.
+        rows = f"SELECT {number} AS number, random() AS random FROM range(500000)"
         db.execute(f"COPY ({rows}) TO 's3://{BUCKET}/tables/{number}.parquet'")
     wait_until_cacheable()
     results: list[Any] = []
