@@ -64,7 +64,9 @@ fn downgrade_routes(listener: &mut HttpListener) {
         let filtered_weight = filtered.map(|backend| backend.weight).reduce(u32::saturating_add);
         route.backend_refs.extend(filtered_weight.map(unsupported));
         has_unsupported_filter |= filtered_weight.is_some();
-        if route.filters.iter().any(is_cors) {
+        // `replacePrefixMatch` is invalid once a gRPC method match has become a regular expression.
+        let is_invalid = |index| route.describe_invalid_filter_in(&route.filters, index).is_some();
+        if route.filters.iter().any(is_cors) || (0..route.filters.len()).any(is_invalid) {
             route.filters.clear();
             route.backend_refs = vec![unsupported(1)];
             has_unsupported_filter = true;
@@ -73,8 +75,8 @@ fn downgrade_routes(listener: &mut HttpListener) {
     if has_unsupported_filter {
         let unresolved = UnresolvedBackend {
             what: "filters".to_owned(),
-            message: "this pod's sidecar is too old to support CORS filters and filters in backendRefs: \
-                      recreate the pod to get a newer sidecar"
+            message: "this pod's sidecar is too old to support CORS filters, filters in backendRefs, and \
+                      replacePrefixMatch with grpcMethod: recreate the pod to get a newer sidecar"
                 .to_owned(),
             invalid: true,
         };
@@ -114,7 +116,10 @@ mod tests {
     fn older_sidecars_never_skip_filters() {
         let remove =
             json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": ["Cookie"]}});
+        let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/v2"});
+        let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"path": path}});
         let unsupported = json!({"name": UNSUPPORTED_FILTER_SITE});
+        let converted = json!([{"path": {"type": "RegularExpression", "value": "/[^/]+/(?:Get)"}}]);
         for (route, expected) in [
             (
                 json!({"name": "r", "backendRefs": [{"name": "a", "filters": [remove]}, {"name": "b"}]}),
@@ -127,7 +132,11 @@ mod tests {
             (json!({"name": "r", "sessionPersistence": {}}), json!({"name": "r"})),
             (
                 json!({"name": "r", "matches": [{"grpcMethod": "Get"}]}),
-                json!({"name": "r", "matches": [{"path": {"type": "RegularExpression", "value": "/[^/]+/(?:Get)"}}]}),
+                json!({"name": "r", "matches": converted}),
+            ),
+            (
+                json!({"name": "r", "matches": [{"grpcMethod": "Get"}], "filters": [rewrite]}),
+                json!({"name": "r", "matches": converted, "backendRefs": [unsupported]}),
             ),
         ] {
             let older =
