@@ -75,7 +75,7 @@ test-api: ## Test the CRDs, chart, webhook and controller against a real API ser
 
 .PHONY: test-privileged
 test-privileged: ## Run the socket and process tests that create namespaces
-	hack/install-packages iproute2:ip mount procps:/bin/kill util-linux:unshare
+	hack/install-packages iproute2:ip mount nftables:nft procps:/bin/kill util-linux:unshare
 	$(CARGO) test --workspace --test http --test kv --test l4 --test process privileged::
 
 .PHONY: test-long
