@@ -33,7 +33,8 @@ impl settings::SettingsTypes for ResolvedTypes {
     type BackendTls = BackendTls;
     type ServerCheck = ServerCheck;
     type Tracing = Tracing;
-    type Authentication = Authentication;
+    // Boxed, because it is larger than the rest of a listener and most listeners have none.
+    type Authentication = Box<Authentication>;
     type Cache = Cache;
     type AwsKeys = AwsKeyFiles;
 
@@ -53,4 +54,14 @@ impl settings::SettingsTypes for ResolvedTypes {
     fn constrain_listen_address_schema(_: &mut Schema) {}
 
     fn constrain_ip_address_schema(_: &mut Schema) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::HttpListener;
+
+    #[test]
+    fn unused_features_keep_listener_small() {
+        assert!(size_of::<HttpListener>() <= 2560, "{} bytes", size_of::<HttpListener>());
+    }
 }

@@ -213,7 +213,7 @@ fn uses_login_features(listener: &HttpListener) -> bool {
         auth.basic.is_some() || auth.oidc.is_some() || auth.external.is_some() || !auth.public.is_empty()
     };
     let by_user = listener.settings.rate_limits.iter().any(|limit| limit.scope == RateLimitScope::User);
-    by_user || listener.authentication.as_ref().is_some_and(uses_new_method)
+    by_user || listener.authentication.as_deref().is_some_and(uses_new_method)
 }
 
 fn required_version_for_tcp(listener: &TcpListener) -> u32 {

@@ -46,7 +46,7 @@ impl<'a> ListenerConverter<'a> {
             authentication: listener
                 .authentication
                 .as_ref()
-                .map(|settings| requests::convert_authentication(settings, secrets)),
+                .map(|settings| Box::new(requests::convert_authentication(settings, secrets))),
             cache: listener
                 .cache
                 .as_ref()

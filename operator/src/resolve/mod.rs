@@ -187,7 +187,7 @@ impl<'a> PolicyResolver<'a> {
     /// every request. Such limits can come from cluster defaults, or from policies created before the CRD
     /// rejected them.
     fn remove_per_user_limits_if_unauthenticated(&mut self, listener: &mut HttpListener) {
-        if listener.authentication.as_ref().is_some_and(Authentication::identifies_clients) {
+        if listener.authentication.as_deref().is_some_and(Authentication::identifies_clients) {
             return;
         }
         let notes = &mut self.warnings;

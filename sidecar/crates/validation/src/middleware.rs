@@ -43,7 +43,7 @@ pub(super) fn warn_about_unenforced_user_rate_limits(
     listeners: &[HttpListener],
 ) -> impl Iterator<Item = Problem> {
     let anonymous = listeners.iter().enumerate().filter(|(_, listener)| {
-        !listener.authentication.as_ref().is_some_and(Authentication::identifies_clients)
+        !listener.authentication.as_deref().is_some_and(Authentication::identifies_clients)
     });
     anonymous.flat_map(|(listener, HttpListener { settings, .. })| {
         let limits = settings.rate_limits.iter().enumerate();

@@ -54,7 +54,7 @@ fn check_route(listener: &HttpListener, index: usize, route: &HttpRoute, problem
         problems.push(Problem::for_field(format!("{path}.splitBy"), "must have exactly one field", remedy));
     }
     if route.splits_by_user()
-        && !listener.authentication.as_ref().is_some_and(Authentication::identifies_clients)
+        && !listener.authentication.as_deref().is_some_and(Authentication::identifies_clients)
     {
         let remedy = "add authentication to the listener (external needs responseHeaders), or split by a header or cookie";
         problems.push(Problem::for_field(

@@ -65,7 +65,9 @@ pub(super) fn build_config(
             access_log: arguments.request_logging.then(AccessLog::default),
             ..HttpSettings::default()
         },
-        authentication: Some(build_authentication(arguments, secrets, static_response_status(arguments)?)?),
+        authentication: Some(
+            build_authentication(arguments, secrets, static_response_status(arguments)?)?.into(),
+        ),
         ..HttpListener::new(LISTENER_NAME, 0, sites)
     };
     Ok(SidecarConfig { http: vec![listener], ..SidecarConfig::default() })
