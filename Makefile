@@ -245,8 +245,18 @@ test-release: release ## Install the release outside the checkout: from its arch
 bench: ## Benchmark the webhook and sidecar, and compare with HAProxy, nginx and Envoy (the cluster must be down)
 	e2e/bench/run
 
+.PHONY: bench-report
+bench-report: ## Measure every figure in docs/performance.md with release builds (needs root)
+	BENCH_ROUNDS=5 e2e/bench/run headline http-many cache-small cache-memory kv-core kv-identity webhook
+	$(CARGO) bench --profile release --workspace --bench scale -- --quick
+	$(CARGO) bench --profile release --workspace --bench watches
+	e2e/cluster/images
+	TESTS=mesh e2e/run startup:: --nocapture
+	TESTS=scenarios e2e/run route_change_propagates --nocapture
+	TESTS=mesh e2e/run footprint:: --nocapture
+
 .PHONY: bench-headline
-bench-headline: ## Run the sidecar benchmarks that docs/performance.md reports
+bench-headline: ## Run only the benchmarks that compare the sidecar with its peers in docs/performance.md
 	BENCH_ROUNDS=5 e2e/bench/run headline
 
 .PHONY: bench-mesh
