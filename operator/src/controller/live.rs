@@ -5,21 +5,11 @@
 
 use std::{collections::HashMap, net::IpAddr};
 
-use crds::{
-    config::{BASE_CONFIG_VERSION, NEWEST_CONFIG_VERSION},
-    names::{
-        self,
-        annotations::{INJECTED_POLICY, SOURCE_POLICIES},
-        labels,
-    },
-};
+use crds::names::{self, annotations::INJECTED_POLICY, labels};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::{Api, Client, api::ListParams};
 
-use crate::{
-    index::{ObjectKey, PodInfo, UNFINISHED_PODS_SELECTOR, depends_on_policy},
-    resolve::deleted::LastAppliedConfig,
-};
+use crate::index::{ObjectKey, PodInfo, UNFINISHED_PODS_SELECTOR, depends_on_policy};
 
 /// Page size for pod lists. A namespace may have thousands of pods.
 const PAGE_SIZE: u32 = 500;
@@ -92,25 +82,13 @@ pub(super) fn is_pod_address(address: IpAddr) -> bool {
     !link_local && !address.is_loopback() && !address.is_unspecified()
 }
 
-/// Reads the policy's currently applied configuration. Returns `None` if there is none, or if this release
-/// cannot parse it.
-pub(super) async fn fetch_applied_config(
+/// Reads the ConfigMap with the policy's last applied configuration.
+pub(super) async fn fetch_config_map(
     client: &Client,
     policy: &ObjectKey,
-) -> Result<Option<LastAppliedConfig>, kube::Error> {
+) -> Result<Option<ConfigMap>, kube::Error> {
     let api = Api::<ConfigMap>::namespaced(client.clone(), &policy.namespace);
-    let applied = api.get_opt(&names::policy_object_name(&policy.name)).await?;
-    let Some(ConfigMap { metadata, data, .. }) = applied else { return Ok(None) };
-    let data = data.unwrap_or_default();
-    let provenance = metadata.annotations.and_then(|mut annotations| annotations.remove(SOURCE_POLICIES));
-    let provenance = provenance.and_then(|text| serde_json::from_str(&text).ok());
-    // The ConfigMap has one copy of the configuration per schema version. Read the newest, because the older
-    // ones omit newer features.
-    let text = (BASE_CONFIG_VERSION..=NEWEST_CONFIG_VERSION)
-        .rev()
-        .find_map(|version| data.get(&names::config_key(version)));
-    let config = text.and_then(|text| serde_yaml::from_str(text).ok());
-    Ok(config.map(|config| LastAppliedConfig { config, provenance }))
+    api.get_opt(&names::policy_object_name(&policy.name)).await
 }
 
 #[cfg(test)]

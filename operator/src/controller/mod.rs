@@ -42,6 +42,7 @@
 mod apply;
 mod canary;
 mod conditions;
+mod config_writer;
 pub(crate) mod enforced;
 mod evict;
 pub mod lease;
@@ -70,6 +71,7 @@ mod testing;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+pub(crate) use mesh::ACCOUNT_NOT_IN_USE_REASON;
 pub use plan::{OperatorInstallation, PlanContext};
 pub use reconcile::Reconciler;
 use tokio::{
@@ -196,6 +198,9 @@ async fn run_as_leader(reconciler: &Arc<Reconciler>) {
             }
             pending = reconciler.index.work_queue.take() => {
                 for key in pending.policies {
+                    if reconciler.take_mesh_change(&key) {
+                        jobs.schedule(Job::WriteConfig(key.clone()), DEBOUNCE_DELAY);
+                    }
                     jobs.schedule(Job::Reconcile(key), DEBOUNCE_DELAY);
                 }
                 for key in pending.policies_to_poll {
@@ -229,6 +234,7 @@ async fn run_job(
     let work = async {
         match &job {
             Job::Reconcile(key) => reconciler.reconcile(key).await,
+            Job::WriteConfig(key) => reconciler.write_config(key).await,
             Job::PollSidecars(key) => reconciler.poll_sidecars(key).await,
             Job::Evict(key) => reconciler.run_eviction_pass(key).await,
             Job::Rollout(key) => reconciler.advance_rollout(key).await,
@@ -243,6 +249,7 @@ async fn run_job(
 fn log_job_failure(job: &Job, error: &ReconcileError) {
     let (policy, failure) = match job {
         Job::Reconcile(key) => (Some(key), "failed to apply policy"),
+        Job::WriteConfig(key) => (Some(key), "failed to write the configuration"),
         Job::PollSidecars(key) => (Some(key), "failed to look up the IPs of the policy's pods"),
         Job::Evict(key) => (Some(key), "failed to evict pod"),
         Job::Rollout(key) => (Some(key), "failed to advance image rollout"),

@@ -30,6 +30,9 @@ const SLOW_JOB_THRESHOLD: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Job {
     Reconcile(ObjectKey),
+    /// Writes only the ConfigMap, after a mesh has changed. A revocation must not wait for reconciles, whose
+    /// other writes can hang.
+    WriteConfig(ObjectKey),
     PollSidecars(ObjectKey),
     Evict(ObjectKey),
     Rollout(ObjectKey),
@@ -44,7 +47,7 @@ impl Job {
     /// Returns how many jobs of this kind may run concurrently.
     fn max_concurrency(&self) -> usize {
         match self {
-            Self::Reconcile(_) => 8,
+            Self::Reconcile(_) | Self::WriteConfig(_) => 8,
             Self::Evict(_) => 4,
             // These jobs spend most of their time waiting for sidecars or pod events, so many can run
             // concurrently.
@@ -55,9 +58,11 @@ impl Job {
 
     fn namespace(&self) -> &str {
         match self {
-            Self::Reconcile(key) | Self::PollSidecars(key) | Self::Evict(key) | Self::Rollout(key) => {
-                &key.namespace
-            }
+            Self::Reconcile(key)
+            | Self::WriteConfig(key)
+            | Self::PollSidecars(key)
+            | Self::Evict(key)
+            | Self::Rollout(key) => &key.namespace,
             Self::RouteStatus | Self::CollectGarbage => "",
         }
     }

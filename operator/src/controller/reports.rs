@@ -8,14 +8,18 @@ use std::collections::{BTreeMap, HashMap};
 use crds::policy::PodCounts;
 
 use super::{
-    conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates},
+    conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, PENDING_REASON},
     mesh::NO_PODS_REASON,
 };
 use crate::index::ObjectKey;
 
-/// Partial reports, keyed by policy and then by scope.
 #[derive(Default)]
-pub(super) struct PolicyReportStore(HashMap<ObjectKey, BTreeMap<String, PolicyReport>>);
+pub(super) struct PolicyReportStore {
+    /// Partial reports, keyed by policy and then by scope.
+    reports: HashMap<ObjectKey, BTreeMap<String, PolicyReport>>,
+    /// The generation of a cluster policy that each namespace last reported on.
+    generations: HashMap<ObjectKey, i64>,
+}
 
 /// The conditions and pod counts for one use of a policy, such as one namespace of a ClusterSidecarPolicy.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,28 +30,54 @@ pub(super) struct PolicyReport {
     pub(super) awaiting_first_poll: bool,
 }
 
+impl PolicyReport {
+    /// Makes the conditions that sidecars confirm pending, because they describe an older generation.
+    pub(super) fn withdraw_confirmations(&mut self) {
+        for update in self.conditions.mutual_tls.iter_mut().chain([&mut self.conditions.programmed]) {
+            if update.status == ConditionStatus::True {
+                let message = "the change is not yet applied in every namespace";
+                *update = ConditionUpdate::new(ConditionStatus::Unknown, PENDING_REASON, message);
+            }
+        }
+    }
+}
+
 impl PolicyReportStore {
     /// Stores the report for a scope, or removes it if `report` is `None`. Returns `true` if anything
     /// changed.
     pub(super) fn update(&mut self, policy: &ObjectKey, scope: &str, report: Option<PolicyReport>) -> bool {
-        let by_scope = self.0.entry(policy.clone()).or_default();
+        let by_scope = self.reports.entry(policy.clone()).or_default();
         let previous = match report.clone() {
             Some(report) => by_scope.insert(scope.to_owned(), report),
             None => by_scope.remove(scope),
         };
         if by_scope.is_empty() {
-            self.0.remove(policy);
+            self.reports.remove(policy);
         }
         previous != report
     }
 
     /// Returns a policy's reports, keyed by scope.
     pub(super) fn get(&self, policy: &ObjectKey) -> Option<&BTreeMap<String, PolicyReport>> {
-        self.0.get(policy)
+        self.reports.get(policy)
+    }
+
+    /// Stores or removes the generation of a cluster policy in one namespace. Returns `true` if it changed.
+    pub(super) fn record_generation(&mut self, key: &ObjectKey, generation: Option<i64>) -> bool {
+        let previous = match generation {
+            Some(generation) => self.generations.insert(key.clone(), generation),
+            None => self.generations.remove(key),
+        };
+        previous != generation
+    }
+
+    pub(super) fn generation(&self, key: &ObjectKey) -> Option<i64> {
+        self.generations.get(key).copied()
     }
 
     pub(super) fn retain(&mut self, exists: impl Fn(&ObjectKey) -> bool) {
-        self.0.retain(|policy, _| exists(policy));
+        self.generations.retain(|policy, _| exists(policy));
+        self.reports.retain(|policy, _| exists(policy));
     }
 }
 

@@ -190,7 +190,7 @@ mod tests {
         );
         testing::add_pod(&index, "shop", "web", &[]);
         assert_eq!(
-            index.count_selected_namespaces("first"),
+            index.selected_namespaces("first").len(),
             0,
             "a defaults-only policy expects no namespace reports"
         );

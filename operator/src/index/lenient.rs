@@ -2,7 +2,7 @@
 //! `helm rollback`.
 //!
 //! The pod selector of such a policy is still parsed, so that its pods are not matched to another policy
-//! instead.
+//! instead. So is its mesh, so that its access rules can still be changed.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -35,8 +35,8 @@ impl UnparsablePolicy {
         T::deserialize(self.spec.get(name)?).ok()
     }
 
-    /// Returns a placeholder policy called `name` with only the fields that affect pod selection, or `None`
-    /// if the pod selector is invalid too.
+    /// Returns a placeholder policy called `name` with only the mesh and the fields that affect pod selection,
+    /// or `None` if the pod selector is invalid too.
     pub(super) fn to_selector_placeholder(&self, name: &str) -> Option<Arc<SidecarPolicy>> {
         let mut spec = SidecarPolicySpec::default();
         if self.spec.get("podSelector").is_some() {
@@ -44,6 +44,7 @@ impl UnparsablePolicy {
         }
         spec.priority = self.parse_field("priority").unwrap_or_default();
         spec.combine = self.parse_field("combine").unwrap_or_default();
+        spec.mesh = self.parse_field("mesh");
         let mut policy = SidecarPolicy::new(name, spec);
         policy.metadata = ObjectMeta { name: Some(name.to_owned()), ..self.metadata.clone() };
         Some(Arc::new(select::mark_unreadable(policy)))

@@ -1,85 +1,264 @@
 //! Determines the mesh of a policy's sidecars, and the Services that a policy depends on.
 //!
-//! Meshed pods need their directory for as long as they run, even if the policy no longer has a mesh. The
-//! selection of Services is therefore recorded on the ConfigMap, where it survives operator restarts.
+//! Meshed pods need their directory for as long as they run, even if the policy no longer has a mesh. Each
+//! policy's share of the mesh is therefore recorded on the ConfigMap, where it survives operator restarts.
 
-use std::{collections::BTreeSet, iter};
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use crds::{
-    names,
+    admin::configuration_hash,
+    names::{self, annotations},
     policy::{MeshSpec, SidecarPolicySpec},
+    settings::{MAX_ITEMS_PER_MESH_RULE, MeshAccess, MeshAllowRule, MeshMode},
 };
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use super::{Index, ObjectKey, OwnedKind, PolicyInfo};
-use crate::inject::mesh::PodMesh;
+use super::{Index, ObjectKey, OwnedKind, PolicyInfo, owned::config_versions};
+use crate::inject::{
+    mesh::{PodMesh, merge_meshes},
+    select::is_unreadable,
+};
 
-/// The policy that defined a ConfigMap's mesh, and its selection of Services.
+/// The policies that defined a ConfigMap's mesh, and its selection of Services.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MeshSelection {
+    /// The first of the policies. Older operators record no `sources`.
     policy: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    namespaces: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    exclude: Vec<String>,
+    sources: Vec<MeshSource>,
+}
+
+/// One policy's share of a configuration's mesh. Rules may not fit in an annotation, so they are only counted.
+/// The configuration lists them in the order of their sources.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct MeshSource {
+    policy: String,
+    hash: String,
+    mode: MeshMode,
+    allow_rules: usize,
+    open_rules: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     namespaces: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     exclude: Vec<String>,
 }
 
-/// The mesh that a configuration must contain.
+impl MeshSelection {
+    /// Splits the configuration's `access` into the blocks that it was merged from.
+    fn into_blocks(self, access: MeshAccess) -> Vec<MeshBlock> {
+        let Self { policy, namespaces, exclude, sources } = self;
+        let state = MeshState::Retained;
+        if sources.is_empty() {
+            return vec![MeshBlock { policy, spec: MeshSpec { access, namespaces, exclude }, state }];
+        }
+        let mut allow = access.allow.into_iter();
+        let mut open = access.open.into_iter();
+        let to_block = |source: MeshSource| {
+            let access = MeshAccess {
+                mode: source.mode,
+                allow: allow.by_ref().take(source.allow_rules).collect(),
+                open: open.by_ref().take(source.open_rules).collect(),
+            };
+            let spec = MeshSpec { access, namespaces: source.namespaces, exclude: source.exclude };
+            MeshBlock { policy: source.policy, spec, state }
+        };
+        sources.into_iter().map(to_block).collect()
+    }
+}
+
+/// Returns the blocks of a ConfigMap's mesh, even if this release cannot parse the rest of its configuration.
+pub(crate) fn applied_mesh_blocks(config_map: &ConfigMap) -> Vec<MeshBlock> {
+    #[derive(Deserialize)]
+    struct Config {
+        mesh: MeshAccess,
+    }
+    let read = || {
+        let record = config_map.annotations().get(annotations::MESH_SELECTION)?;
+        let config: Config = serde_yaml::from_str(config_versions(config_map).last()?).ok()?;
+        Some(serde_json::from_str::<MeshSelection>(record).ok()?.into_blocks(config.mesh))
+    };
+    read().unwrap_or_default()
+}
+
+/// The `mesh` block of one policy.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct EffectiveMesh {
-    /// Name of the policy that defines or defined the mesh. With `combine`, it need not be the main policy.
+pub(crate) struct MeshBlock {
     pub(crate) policy: String,
-    /// Permissive and without rules, unless the state is [`MeshState::Active`].
     pub(crate) spec: MeshSpec,
-    pub(crate) state: MeshState,
+    state: MeshState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MeshState {
+enum MeshState {
     Active,
-    /// The policy no longer has a mesh, but meshed pods still run.
+    /// No policy has a mesh any more, but meshed pods still run. The block is Permissive and has no rules.
     Removed,
-    /// The policy was deleted, but its pods also use other policies. They keep the last applied rules.
-    PolicyDeleted,
+    /// The policy was deleted, or its mesh cannot be parsed. Its pods keep the last applied block.
+    Retained,
+}
+
+/// The mesh that a configuration must contain.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct EffectiveMesh {
+    pub(crate) blocks: Vec<MeshBlock>,
+    /// The merged blocks. It lacks the rules of retained ones until [`Self::restore_retained_rules`] is called.
+    pub(crate) spec: MeshSpec,
 }
 
 impl EffectiveMesh {
-    pub(crate) fn selection(&self) -> MeshSelection {
-        MeshSelection {
-            policy: self.policy.clone(),
-            namespaces: self.spec.namespaces.clone(),
-            exclude: self.spec.exclude.clone(),
-        }
+    /// Returns the blocks that are still in a policy.
+    pub(crate) fn active_blocks(&self) -> impl Iterator<Item = &MeshBlock> + Clone {
+        self.blocks.iter().filter(|block| block.state == MeshState::Active)
     }
 
-    /// Returns `true` if a ClusterSidecarPolicy defines the mesh. Its names without a namespace need not exist
-    /// in every namespace.
-    pub(crate) fn is_cluster_scoped(&self) -> bool {
-        names::strip_cluster_prefix(&self.policy).is_some()
+    pub(crate) fn has_retained_blocks(&self) -> bool {
+        self.blocks.iter().any(|block| block.state == MeshState::Retained)
     }
+
+    /// Takes the rules of retained blocks from `applied`. Nobody can revoke what those rules grant, so they
+    /// stay only for the accounts that no active rule names, which would otherwise admit everyone.
+    pub(crate) fn restore_retained_rules(&mut self, applied: &[MeshBlock], key: &ObjectKey, index: &Index) {
+        if !self.has_retained_blocks() {
+            return;
+        }
+        let active = merge_meshes(self.active_blocks().map(|block| &block.spec)).access;
+        let named = named_accounts(&active);
+        let by_policy = index.pods_by_policy(&key.namespace);
+        let running: BTreeSet<&str> = by_policy
+            .injected_pods(&key.name)
+            .map(|pod| pod.service_account().unwrap_or("default"))
+            .collect();
+        for block in self.blocks.iter_mut().filter(|block| block.state == MeshState::Retained) {
+            let Some(previous) = applied.iter().find(|previous| previous.policy == block.policy) else {
+                continue;
+            };
+            let access = &mut block.spec.access;
+            access.clone_from(&previous.spec.access);
+            if active.mode == MeshMode::Strict {
+                access.open.clear();
+            }
+            access.allow.retain_mut(|rule| {
+                if !named.is_empty() && rule.to.iter().any(|account| account == "*") {
+                    // The webhook admits no further pods with this combination.
+                    let valid = running.iter().filter(|account| names::is_valid_object_name(account));
+                    rule.to = valid.map(|account| (*account).to_owned()).collect();
+                }
+                rule.to.retain(|account| !named.contains(account) && !named.contains("*"));
+                !rule.to.is_empty()
+            });
+        }
+        self.spec = merge_blocks(&self.blocks);
+    }
+
+    /// Returns the policies of the active blocks, starting with the one whose block is largest.
+    pub(crate) fn policies_by_descending_size(&self) -> Vec<String> {
+        let mut blocks: Vec<&MeshBlock> = self.active_blocks().collect();
+        blocks.sort_by_cached_key(|block| Reverse(to_json(&block.spec).len()));
+        blocks.into_iter().map(|block| block.policy.clone()).collect()
+    }
+
+    /// Shrinks the block of `policy` to the rules that are already applied. Its accounts stay restricted.
+    pub(crate) fn withhold_new_grants(&mut self, policy: &str, applied: &[MeshBlock]) {
+        let Some(block) = self.blocks.iter_mut().find(|block| block.policy == policy) else { return };
+        let desired = &block.spec.access;
+        let previous = applied.iter().find(|previous| previous.policy == policy);
+        let mut kept = previous.map(|previous| previous.spec.access.clone()).unwrap_or_default();
+        kept.mode = desired.mode;
+        kept.open.retain(|rule| desired.open.contains(rule));
+        kept.allow.retain(|rule| !rule.from.is_empty() && desired.allow.contains(rule));
+        let mut to = Vec::from_iter(named_accounts(desired));
+        if to.len() > MAX_ITEMS_PER_MESH_RULE as usize {
+            to = vec!["*".to_owned()];
+        }
+        if !to.is_empty() {
+            kept.allow.push(MeshAllowRule { to, from: Vec::new(), ports: Vec::new() });
+        }
+        block.spec.access = kept;
+        self.spec = merge_blocks(&self.blocks);
+    }
+
+    pub(crate) fn selection(&self) -> MeshSelection {
+        let to_source = |MeshBlock { policy, spec, .. }: &MeshBlock| MeshSource {
+            policy: policy.clone(),
+            hash: configuration_hash(&to_json(spec)),
+            mode: spec.access.mode,
+            allow_rules: spec.access.allow.len(),
+            open_rules: if spec.access.mode == self.spec.access.mode { spec.access.open.len() } else { 0 },
+            namespaces: spec.namespaces.clone(),
+            exclude: spec.exclude.clone(),
+        };
+        MeshSelection {
+            policy: self.blocks.first().map(|block| block.policy.clone()).unwrap_or_default(),
+            namespaces: self.spec.namespaces.clone(),
+            exclude: self.spec.exclude.clone(),
+            sources: self.blocks.iter().map(to_source).collect(),
+        }
+    }
+}
+
+fn merge_blocks(blocks: &[MeshBlock]) -> MeshSpec {
+    merge_meshes(blocks.iter().map(|block| &block.spec))
+}
+
+fn named_accounts(access: &MeshAccess) -> BTreeSet<String> {
+    access.allow.iter().flat_map(|rule| &rule.to).cloned().collect()
+}
+
+fn to_json(mesh: &MeshSpec) -> String {
+    serde_json::to_string(mesh).unwrap_or_default()
 }
 
 impl Index {
     /// Returns the mesh for the configuration of `key`, whose effective policy is `spec`.
     pub(crate) fn effective_mesh(&self, key: &ObjectKey, spec: &SidecarPolicySpec) -> Option<EffectiveMesh> {
-        let main = names::first_policy_name(&key.name);
-        let policies = self.effective_policies(&key.namespace);
-        let find = |name: &str| policies.iter().find(|policy| policy.metadata.name.as_deref() == Some(name));
-        if let Some(mesh) = &spec.mesh {
-            let mut parts = iter::once(main).chain(names::policy_names_after_first(&key.name));
-            let policy = parts.find(|name| find(name).is_some_and(|policy| policy.spec.mesh.is_some()));
-            let policy = policy.unwrap_or(main).to_owned();
-            return Some(EffectiveMesh { policy, spec: mesh.clone(), state: MeshState::Active });
-        }
+        let blocks = match &spec.mesh {
+            Some(mesh) if names::first_policy_name(&key.name) == key.name => {
+                vec![MeshBlock { policy: key.name.clone(), spec: mesh.clone(), state: MeshState::Active }]
+            }
+            _ => self.mesh_blocks(key),
+        };
+        (!blocks.is_empty()).then(|| EffectiveMesh { spec: merge_blocks(&blocks), blocks })
+    }
+
+    fn mesh_blocks(&self, key: &ObjectKey) -> Vec<MeshBlock> {
+        let mut policies = self.source_policies(key);
+        policies.retain(|policy| policy.spec.mesh.is_some() || !is_unreadable(policy));
+        let active = policies.iter().filter_map(|policy| {
+            Some(MeshBlock {
+                spec: policy.spec.mesh.clone()?,
+                policy: policy.name_any(),
+                state: MeshState::Active,
+            })
+        });
+        let mut blocks: Vec<MeshBlock> = active.collect();
         let by_policy = self.pods_by_policy(&key.namespace);
-        by_policy
+        if by_policy
             .injected_pods(&key.name)
-            .find(|pod| PodMesh::from_annotations(&pod.annotations).capture.is_some())?;
+            .all(|pod| PodMesh::from_annotations(&pod.annotations).capture.is_none())
+        {
+            return blocks;
+        }
+        let main = names::first_policy_name(&key.name);
         let default = || MeshSelection { policy: main.to_owned(), ..MeshSelection::default() };
-        let MeshSelection { policy, namespaces, exclude } = self.recorded_mesh(key).unwrap_or_else(default);
-        let state = if find(&policy).is_some() { MeshState::Removed } else { MeshState::PolicyDeleted };
-        Some(EffectiveMesh { policy, spec: MeshSpec { namespaces, exclude, ..MeshSpec::default() }, state })
+        let mut recorded = self.recorded_mesh(key).unwrap_or_else(default).into_blocks(MeshAccess::default());
+        blocks.extend(
+            recorded.extract_if(.., |block| policies.iter().all(|policy| policy.name_any() != block.policy)),
+        );
+        if !blocks.is_empty() {
+            return blocks;
+        }
+        for block in &mut recorded {
+            block.spec.access = MeshAccess::default();
+            block.state = MeshState::Removed;
+        }
+        recorded
     }
 
     fn recorded_mesh(&self, policy: &ObjectKey) -> Option<MeshSelection> {
@@ -88,20 +267,20 @@ impl Index {
         config_map.mesh.clone().filter(|_| config_map.policy == *policy)
     }
 
-    /// Returns the policy whose status reports on the mesh in the applied configuration of `key`.
-    pub(super) fn mesh_owner(&self, key: &ObjectKey) -> Option<ObjectKey> {
-        Some(ObjectKey::new(&key.namespace, self.recorded_mesh(key)?.policy))
+    /// Returns `true` if the ConfigMap of `key` has the rules of this version of `policy`'s mesh.
+    pub(crate) fn is_mesh_written(&self, key: &ObjectKey, policy: &str, mesh: &MeshSpec) -> bool {
+        let hash = configuration_hash(&to_json(mesh));
+        let sources = self.recorded_mesh(key).unwrap_or_default().sources;
+        sources.iter().any(|source| source.policy == policy && source.hash == hash)
     }
 
     /// Returns the namespaces whose Services may be in the policy's directory. Empty if it has no mesh.
     pub(super) fn mesh_namespaces(&self, info: &PolicyInfo) -> Vec<String> {
         let mesh = info.policy.as_ref().ok().and_then(|policy| policy.spec.mesh.as_ref());
-        let others = mesh.map(|mesh| mesh.namespaces.clone());
-        let Some(mut namespaces) = others.or_else(|| Some(self.recorded_mesh(&info.key)?.namespaces)) else {
-            return Vec::new();
-        };
-        namespaces.push(info.key.namespace.clone());
-        namespaces
+        let desired = mesh.map(|mesh| mesh.namespaces.clone());
+        let recorded = self.recorded_mesh(&info.key).map(|recorded| recorded.namespaces);
+        let own = (desired.is_some() || recorded.is_some()).then(|| info.key.namespace.clone());
+        desired.into_iter().chain(recorded).flatten().chain(own).collect()
     }
 
     /// Returns `true` if the policy references one of `services`, or its mesh covers the namespace of one.

@@ -34,13 +34,15 @@ pub use cache::{CacheChange, ObjectKey, WatchCache};
 pub use intern::MetadataMap;
 pub use lenient::{MaybeParsed, UnparsablePolicy};
 pub use mesh::MeshSelection;
-pub(crate) use mesh::{EffectiveMesh, MeshState};
+pub(crate) use mesh::{EffectiveMesh, MeshBlock, applied_mesh_blocks};
 pub use objects::{
     CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo,
     ServicePortInfo,
 };
 pub use owned::OwnedKind;
-pub(crate) use owned::{Digest, config_map_digest, role_binding_digest, role_digest, service_digest};
+pub(crate) use owned::{
+    Digest, config_map_digest, config_versions, role_binding_digest, role_digest, service_digest,
+};
 pub use policy_info::{ClusterPolicyInfo, PolicyInfo};
 pub use reports::{ConfigSyncState, SidecarReports, SidecarSyncStatus};
 pub use routes::{

@@ -1,7 +1,7 @@
 //! Looks up the policies that apply in a namespace: namespaced policies, cluster policies that select the
 //! namespace, and combined policies (several policies merged into one sidecar).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, iter, sync::Arc};
 
 use crds::{names, policy::SidecarPolicy};
 
@@ -56,14 +56,48 @@ impl Index {
         if !self.pods_by_policy(&key.namespace).combined_policy_names().contains(&key.name) {
             return None;
         }
-        let policies = self.effective_policies(&key.namespace);
-        let (CombinedPolicy { policy, added_listeners: added, .. }, deleted) =
+        self.combine_policies_where(key, |_| true).or_else(|| self.unparsable_combination(key)).map(Arc::new)
+    }
+
+    /// Merges the policies named in `key`. Those that fail `predicate` count as deleted.
+    pub(crate) fn combine_policies_where(
+        &self,
+        key: &ObjectKey,
+        predicate: impl Fn(&SidecarPolicy) -> bool,
+    ) -> Option<PolicyInfo> {
+        let mut policies = self.source_policies(key);
+        policies.retain(|policy| predicate(policy));
+        let (CombinedPolicy { policy, added_listeners, .. }, deleted_policies) =
             select::combine_existing_policies(&policies, &key.namespace, &key.name)?;
-        Some(Arc::new(PolicyInfo::from_combined_policy(
-            key.clone(),
-            policy,
-            CombinedPolicySources { deleted_policies: deleted, added_listeners: added },
-        )))
+        let sources = CombinedPolicySources { deleted_policies, added_listeners };
+        Some(PolicyInfo::from_combined_policy(key.clone(), policy, sources))
+    }
+
+    /// Returns the entry for a combination in which only unparsable policies remain, if one has a mesh.
+    fn unparsable_combination(&self, key: &ObjectKey) -> Option<PolicyInfo> {
+        let name = self.mesh_policies(key).first()?.metadata.name.clone()?;
+        let info = self
+            .policy_as_written(&ObjectKey::new(&key.namespace, name))
+            .filter(|info| info.policy.is_err())?;
+        let deleted_policies = names::split_combined_policy_name(&key.name).map(str::to_owned).collect();
+        let sources = CombinedPolicySources { deleted_policies, ..CombinedPolicySources::default() };
+        Some(PolicyInfo { key: key.clone(), combined_sources: Some(sources), ..Arc::unwrap_or_clone(info) })
+    }
+
+    /// Returns the existing policies that `key` names, in order, with placeholders for unparsable ones.
+    pub(super) fn source_policies(&self, key: &ObjectKey) -> Vec<Arc<SidecarPolicy>> {
+        let policies = self.effective_policies(&key.namespace);
+        let find = |name: &str| policies.iter().find(|policy| policy.metadata.name.as_deref() == Some(name));
+        let parts =
+            iter::once(names::first_policy_name(&key.name)).chain(names::policy_names_after_first(&key.name));
+        parts.filter_map(find).cloned().collect()
+    }
+
+    /// Returns the policies that `key` names and that have a mesh.
+    pub(crate) fn mesh_policies(&self, key: &ObjectKey) -> Vec<Arc<SidecarPolicy>> {
+        let mut policies = self.source_policies(key);
+        policies.retain(|policy| policy.spec.mesh.is_some());
+        policies
     }
 
     /// Returns the keys of `main` and of every merged policy based on it. Together, their pods form one
@@ -121,13 +155,6 @@ impl Index {
     /// Returns `true` if any cluster policy provides defaults.
     pub(super) fn has_cluster_defaults(&self) -> bool {
         self.cluster_policies.any(|info| info.defaults().is_some())
-    }
-
-    /// Returns `true` if any policy sets `combine`. Most clusters have none.
-    pub(super) fn has_combining_policies(&self) -> bool {
-        let combines = |policy: &Arc<SidecarPolicy>| policy.spec.combine;
-        self.policies.any(|info| info.policy.as_ref().is_ok_and(combines))
-            || self.cluster_policies.any(|info| info.policy().is_some_and(combines))
     }
 
     /// Returns a namespace's labels. `kubernetes.io/metadata.name` is always included, even if the namespace

@@ -203,7 +203,6 @@ impl Index {
     pub fn record_reports(&self, policy: &ObjectKey, reports: Option<SidecarReports>) {
         if self.sidecar_reports.set(policy.clone(), reports).is_some() {
             self.work_queue.enqueue([policy.clone()]);
-            self.work_queue.enqueue(self.mesh_owner(policy));
         }
     }
 
@@ -243,15 +242,15 @@ impl Index {
             .collect()
     }
 
-    /// Returns the number of namespaces that have pods and are selected by this cluster policy.
-    pub fn count_selected_namespaces(&self, cluster_policy: &str) -> usize {
+    /// Returns the namespaces that have pods and are selected by this cluster policy.
+    pub fn selected_namespaces(&self, cluster_policy: &str) -> Vec<String> {
         let cached = self.cluster_policies.get(&ObjectKey::new("", cluster_policy));
-        let Some(cluster_policy) = cached.filter(|policy| !policy.is_defaults_only()) else { return 0 };
-        let namespaces = self.pods.namespaces();
+        let Some(cluster_policy) = cached.filter(|policy| !policy.is_defaults_only()) else {
+            return Vec::new();
+        };
+        let mut namespaces = self.pods.namespaces();
+        namespaces.retain(|namespace| cluster_policy.selects_namespace(&self.namespace_labels(namespace)));
         namespaces
-            .iter()
-            .filter(|namespace| cluster_policy.selects_namespace(&self.namespace_labels(namespace)))
-            .count()
     }
 
     pub(super) fn policies_where(&self, predicate: impl Fn(&PolicyInfo) -> bool) -> Vec<ObjectKey> {
@@ -267,8 +266,8 @@ impl Index {
             all.extend(keys.filter(predicate));
         }
         // Also check merged policies, which may reference Services that their main policy does not.
-        let namespaces = if self.has_combining_policies() { self.pods.namespaces() } else { Vec::new() };
-        for namespace in namespaces {
+        // Pods keep their combination even if no policy sets `combine` any more.
+        for namespace in self.pods.namespaces() {
             let by_policy = self.pods_by_policy(&namespace);
             let keys = by_policy.combined_policy_names().iter().map(|name| ObjectKey::new(&namespace, name));
             all.extend(keys.filter(|key| self.policy(key).is_some_and(|info| predicate(&info))));

@@ -1,25 +1,30 @@
-//! Merges policies into one sidecar: the main policy plus the listeners of policies that set `combine`. The
-//! main policy wins conflicts. Does no I/O.
+//! Merges policies into one sidecar: the main policy plus the listeners and meshes of policies that set
+//! `combine`. The main policy wins conflicts between listeners. Does no I/O.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, iter, sync::Arc};
 
 use crds::{
     listener::ListenerView,
-    names::{self, KV_PEERS_PORT},
+    names::{self, KV_PEERS_PORT, MESH_REDIRECT_PORT, MESH_TUNNEL_PORT},
     policy::{BackendReference, CaptureMode, SidecarPolicy, SidecarPolicySpec},
     units::ListenAddress,
 };
 use kube::ResourceExt;
 
-use super::cache;
+use super::{
+    cache,
+    mesh::{extra_plaintext_fields, merge_meshes},
+};
 
-/// A listener that was skipped because it conflicts with the policies merged before it.
+/// A setting that was skipped because it conflicts with another policy of the same sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListenerConflict {
-    /// Name of the policy that defines the listener.
-    pub added_policy: String,
-    pub listener: String,
+pub struct PolicyConflict {
+    /// Name of the policy that has the setting.
+    pub policy: String,
+    /// The setting, such as `listener web` or `mesh.open`.
+    pub setting: String,
     pub reason: String,
+    pub remedy: &'static str,
 }
 
 /// Several policies merged into one. Its name lists all of them. Everything except the listeners and the
@@ -29,46 +34,82 @@ pub struct CombinedPolicy {
     pub policy: SidecarPolicy,
     /// Names of the listeners added, by contributing policy.
     pub added_listeners: BTreeMap<String, Vec<String>>,
-    pub conflicts: Vec<ListenerConflict>,
+    pub conflicts: Vec<PolicyConflict>,
 }
 
-/// Merges the listeners of `additions` into the main policy, in order.
+/// Merges the listeners and meshes of `additions` into the main policy, in order.
 pub fn combine(main: &SidecarPolicy, additions: &[Arc<SidecarPolicy>]) -> CombinedPolicy {
     let mut policy = main.clone();
     let mut added = BTreeMap::new();
     let mut conflicts = Vec::new();
     for addition in additions {
         added.insert(addition.name_any(), merge_listeners(&mut policy.spec, addition, &mut conflicts));
-        conflicts.extend(merge_mesh(&mut policy.spec, addition));
     }
+    let all: Vec<&SidecarPolicy> = iter::once(main).chain(additions.iter().map(Arc::as_ref)).collect();
+    merge_mesh(&mut policy.spec, &all, &mut conflicts);
     let added_names = additions.iter().map(|addition| addition.name_any());
     policy.metadata.name = Some(names::combined_policy_name(&main.name_any(), added_names));
     CombinedPolicy { policy, added_listeners: added, conflicts }
 }
 
-/// Adopts the mesh of `addition` if `spec` has none. Its `capture: Redirect` comes with it, or a Strict mesh
-/// would lose its inbound filter.
-fn merge_mesh(spec: &mut SidecarPolicySpec, addition: &SidecarPolicy) -> Option<ListenerConflict> {
-    let mesh = addition.spec.mesh.as_ref()?;
-    if let Some(existing) = &spec.mesh {
-        return (existing != mesh).then(|| ListenerConflict {
-            added_policy: addition.name_any(),
-            listener: "mesh".to_owned(),
-            reason: "a policy with higher precedence sets mesh too".to_owned(),
-        });
+/// Merges the meshes of `policies` into `spec`. A mesh brings its `capture: Redirect`, or a Strict one would
+/// lose its inbound filter.
+fn merge_mesh(
+    spec: &mut SidecarPolicySpec,
+    policies: &[&SidecarPolicy],
+    conflicts: &mut Vec<PolicyConflict>,
+) {
+    let blocks = policies.iter().filter_map(|policy| Some((policy, policy.spec.mesh.as_ref()?)));
+    let merged = merge_meshes(blocks.clone().map(|(_, mesh)| mesh));
+    let Some((strictest, _)) = blocks.clone().find(|(_, mesh)| mesh.access.mode == merged.access.mode) else {
+        return;
+    };
+    for (policy, mesh) in blocks {
+        if policy.spec.capture == CaptureMode::Redirect {
+            spec.capture = CaptureMode::Redirect;
+        }
+        if mesh.access.mode != merged.access.mode {
+            conflicts.extend(extra_plaintext_fields(mesh, &merged).into_iter().map(|field| PolicyConflict {
+                policy: policy.name_any(),
+                setting: field.to_owned(),
+                reason: format!("it would weaken the Strict mode of policy {}", strictest.name_any()),
+                remedy: "Move it to a policy that sets mesh.mode to Strict",
+            }));
+        }
     }
-    spec.mesh = Some(mesh.clone());
-    if addition.spec.capture == CaptureMode::Redirect {
-        spec.capture = CaptureMode::Redirect;
+    spec.mesh = Some(merged);
+    free_mesh_ports(spec, policies, conflicts);
+}
+
+/// Removes whatever listens on the mesh's ports. The schema rejects that only within one policy.
+fn free_mesh_ports(
+    spec: &mut SidecarPolicySpec,
+    policies: &[&SidecarPolicy],
+    conflicts: &mut Vec<PolicyConflict>,
+) {
+    let is_reserved = |port: u16| [MESH_TUNNEL_PORT, MESH_REDIRECT_PORT].contains(&port);
+    spec.http.retain(|listener| !listener.port.is_some_and(is_reserved));
+    spec.tcp.retain(|listener| !listener.port.is_some_and(is_reserved));
+    spec.kv.take_if(|store| is_reserved(store.port));
+    for policy in policies {
+        let listeners =
+            policy.spec.listeners().filter(|listener| !listener.is_udp() && is_reserved(listener.port));
+        let store = policy.spec.kv.iter().filter(|store| is_reserved(store.port)).map(|_| "kv".to_owned());
+        let settings = listeners.map(|listener| format!("listener {}", listener.name)).chain(store);
+        conflicts.extend(settings.map(|setting| PolicyConflict {
+            policy: policy.name_any(),
+            setting,
+            reason: "the mesh uses the same port".to_owned(),
+            remedy: "Give it a different port",
+        }));
     }
-    None
 }
 
 /// Adds the non-conflicting listeners of `addition` to `spec` and returns their names.
 fn merge_listeners(
     spec: &mut SidecarPolicySpec,
     addition: &SidecarPolicy,
-    conflicts: &mut Vec<ListenerConflict>,
+    conflicts: &mut Vec<PolicyConflict>,
 ) -> Vec<String> {
     let mut added = Vec::new();
     for listener in addition.spec.listeners() {
@@ -78,9 +119,12 @@ fn merge_listeners(
                 spec.copy_listener_from(&addition.spec, &listener);
                 added.push(name);
             }
-            Some(reason) => {
-                conflicts.push(ListenerConflict { added_policy: addition.name_any(), listener: name, reason })
-            }
+            Some(reason) => conflicts.push(PolicyConflict {
+                policy: addition.name_any(),
+                setting: format!("listener {name}"),
+                reason,
+                remedy: "Give it a different name or port",
+            }),
         }
     }
     added
@@ -154,6 +198,14 @@ mod tests {
     }
 
     #[test]
+    fn mesh_keeps_its_ports() {
+        let team =
+            policy("team", json!({"http": [http("web", "0.0.0.0", Some(15472))], "kv": {"port": 15473}}));
+        let CombinedPolicy { policy, conflicts, .. } = combine(&team, &[policy("mesh", json!({"mesh": {}}))]);
+        assert_eq!((policy.spec.http.len(), policy.spec.kv, conflicts.len()), (0, None, 2));
+    }
+
+    #[test]
     fn first_policy_to_capture_name_wins() {
         let capturing =
             |name: &str, port: u16| json!({"name": name, "service": {"name": "web", "port": port}});
@@ -187,13 +239,13 @@ mod tests {
         let conflicts: Vec<String> = combined
             .conflicts
             .iter()
-            .map(|conflict| format!("{}/{}: {}", conflict.added_policy, conflict.listener, conflict.reason))
+            .map(|conflict| format!("{}/{}: {}", conflict.policy, conflict.setting, conflict.reason))
             .collect();
         let expected = [
-            "platform/web: listener web already exists",
-            "platform/any: listener web uses the same port",
-            "platform/store: the key-value store uses the same port",
-            "team/again: listener s3 uses the same port",
+            "platform/listener web: listener web already exists",
+            "platform/listener any: listener web uses the same port",
+            "platform/listener store: the key-value store uses the same port",
+            "team/listener again: listener s3 uses the same port",
         ];
         assert_eq!(conflicts, expected);
     }

@@ -48,7 +48,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bounds::SidecarBounds;
 use captured::HostCapturePlan;
-use combine::ListenerConflict;
+use combine::PolicyConflict;
 use crds::{
     names::{annotations, labels, policy_label, volumes},
     policy::{ImagePullPolicy, SidecarPolicy},
@@ -375,10 +375,10 @@ fn inject_opted_in_pod(
             policy.name_any()
         ));
     }
-    for ListenerConflict { added_policy, listener, reason } in
-        select::listener_conflicts(policies, namespace, &policy.name_any())
+    for PolicyConflict { policy: owner, setting, reason, .. } in
+        select::policy_conflicts(policies, namespace, &policy.name_any())
     {
-        warnings.push(format!("listener {listener} of policy {added_policy} is skipped: {reason}"));
+        warnings.push(format!("{setting} of policy {owner} is skipped: {reason}"));
     }
     for name in select::excess_combining_policies(policies, &policy.name_any(), namespace, &pod.labels()) {
         warnings.push(format!("policy {name} is ignored: the limit of eight combined policies is reached"));

@@ -12,12 +12,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 use kube::ResourceExt;
 
 use super::{
-    combine::{CombinedPolicy, ListenerConflict, combine},
+    combine::{CombinedPolicy, PolicyConflict, combine},
     error::quote_truncated,
 };
 
-/// Maximum number of policies merged into a pod's main policy. Any beyond that are ignored.
+/// Maximum number of policies merged into a pod's main policy. Any beyond that are ignored, unless they have
+/// a mesh.
 const MAX_POLICIES_MERGED_INTO_MAIN: usize = 8;
+
+/// Maximum number of policies whose subsets are searched for the combination of a copied pod.
+const MAX_SEARCHED_POLICIES: usize = 12;
 
 /// Internal annotation that marks a policy as unparsable except for its pod selector. The key contains
 /// spaces, so it cannot collide with a real annotation.
@@ -92,6 +96,7 @@ pub fn selects_identically(one: &SidecarPolicy, other: &SidecarPolicy) -> bool {
     let other_spec = &other.spec;
     (&spec.pod_selector, spec.priority, spec.combine, is_unreadable(one))
         == (&other_spec.pod_selector, other_spec.priority, other_spec.combine, is_unreadable(other))
+        && spec.mesh.is_some() == other_spec.mesh.is_some()
         && identity(one) == identity(other)
 }
 
@@ -104,7 +109,7 @@ pub fn mark_unreadable(mut policy: SidecarPolicy) -> SidecarPolicy {
     policy
 }
 
-fn is_unreadable(policy: &SidecarPolicy) -> bool {
+pub(crate) fn is_unreadable(policy: &SidecarPolicy) -> bool {
     policy
         .metadata
         .annotations
@@ -175,7 +180,7 @@ fn merge_combining_policies(
     if additions.is_empty() {
         return PolicySelection::Selected(Arc::clone(main));
     }
-    additions.truncate(MAX_POLICIES_MERGED_INTO_MAIN);
+    remove_excess_policies(&mut additions);
     PolicySelection::Selected(Arc::new(combine(main, &additions).policy))
 }
 
@@ -204,8 +209,16 @@ pub(super) fn excess_combining_policies(
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> Vec<String> {
-    let all = matching_combining_policies(names::first_policy_name(selected), policies, namespace, labels);
-    all.iter().skip(MAX_POLICIES_MERGED_INTO_MAIN).map(|policy| policy.name_any()).collect()
+    let mut all =
+        matching_combining_policies(names::first_policy_name(selected), policies, namespace, labels);
+    remove_excess_policies(&mut all).iter().map(|policy| policy.name_any()).collect()
+}
+
+/// Removes and returns the policies beyond the limit. Those with a mesh stay, or adding a policy could take a
+/// pod out of its mesh.
+fn remove_excess_policies(additions: &mut Vec<Arc<SidecarPolicy>>) -> Vec<Arc<SidecarPolicy>> {
+    let limit = MAX_POLICIES_MERGED_INTO_MAIN.min(additions.len());
+    additions.extract_if(limit.., |policy| policy.spec.mesh.is_none()).collect()
 }
 
 /// Looks up the policy name recorded on an injected pod. If the name lists several policies, merges them.
@@ -253,12 +266,8 @@ pub fn combine_existing_policies(
     Some((combination, missing))
 }
 
-/// Returns the listener conflicts that arise from merging the policies listed in `name`.
-pub fn listener_conflicts(
-    policies: &[Arc<SidecarPolicy>],
-    namespace: &str,
-    name: &str,
-) -> Vec<ListenerConflict> {
+/// Returns the conflicts that arise from merging the policies listed in `name`.
+pub fn policy_conflicts(policies: &[Arc<SidecarPolicy>], namespace: &str, name: &str) -> Vec<PolicyConflict> {
     if names::first_policy_name(name) == name {
         return Vec::new();
     }
@@ -278,9 +287,10 @@ pub(super) fn policy_for_config_map(
         return Some(name);
     }
     let mut additions: Vec<_> =
-        readable_policies(policies, namespace).filter(|policy| policy.spec.combine).collect();
+        readable_policies(policies, namespace).filter(|policy| policy.spec.combine).cloned().collect();
     additions.sort_by_cached_key(|policy| precedence_key(policy));
-    additions.truncate(MAX_POLICIES_MERGED_INTO_MAIN);
+    remove_excess_policies(&mut additions);
+    additions.truncate(MAX_SEARCHED_POLICIES);
     let additions: Vec<String> = additions.into_iter().map(|policy| policy.name_any()).collect();
     let has_prefix = |name: &str| {
         config_map.rsplit_once('-').map(|(prefix, _)| prefix.to_owned()) == combined_config_map_prefix(name)

@@ -8,12 +8,17 @@ use std::{collections::BTreeMap, mem, ops::Not};
 
 use crds::{
     config::SidecarConfig,
-    names::{self, KV_PEERS_PORT},
+    names::{self, KV_PEERS_PORT, annotations},
     policy::SidecarPolicy,
 };
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use crate::inject::select::CombinedPolicySources;
+use crate::{
+    index::{MeshBlock, applied_mesh_blocks, config_versions},
+    inject::select::CombinedPolicySources,
+};
 
 /// Records which policy each listener came from, when several policies are merged into one configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,12 +32,31 @@ pub(crate) struct ConfigProvenance {
     pub(crate) watch_own_pod: bool,
 }
 
+impl ConfigProvenance {
+    pub(crate) fn from_config_map(config_map: &ConfigMap) -> Option<Self> {
+        serde_json::from_str(config_map.annotations().get(annotations::SOURCE_POLICIES)?).ok()
+    }
+}
+
 /// The last applied configuration of a policy.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LastAppliedConfig {
     pub(crate) config: SidecarConfig,
     /// The policy that each listener came from, or `None` if the ConfigMap has no such annotation.
     pub(crate) provenance: Option<ConfigProvenance>,
+    pub(crate) mesh_blocks: Vec<MeshBlock>,
+}
+
+impl LastAppliedConfig {
+    /// Reads the newest version, because the older ones omit newer features. Returns `None` if this release
+    /// cannot parse it.
+    pub(crate) fn from_config_map(config_map: &ConfigMap) -> Option<Self> {
+        Some(Self {
+            config: serde_yaml::from_str(config_versions(config_map).last()?).ok()?,
+            provenance: ConfigProvenance::from_config_map(config_map),
+            mesh_blocks: applied_mesh_blocks(config_map),
+        })
+    }
 }
 
 /// Returns `true` if a new configuration can be built for a set of merged policies. That is impossible if a
@@ -158,7 +182,11 @@ mod tests {
         let config = config(&[("api", 80), ("old", 81), ("syslog", 514), ("minio", 9000)]);
         let added = json!({"logs": ["syslog"], "s3": ["minio"]});
         let provenance = json!({"added": added, "watchOwnPod": true});
-        LastAppliedConfig { config, provenance: serde_json::from_value(provenance).unwrap() }
+        LastAppliedConfig {
+            config,
+            provenance: serde_json::from_value(provenance).unwrap(),
+            mesh_blocks: Vec::new(),
+        }
     }
 
     fn listeners(all: &[(&str, u16)]) -> Vec<(String, u16)> {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crds::config::{
-    BackendSource, Mesh, MeshPort, MeshProtocol, MeshService, Site, Transport, WeightedSource,
+use crds::{
+    config::{BackendSource, Mesh, MeshPort, MeshProtocol, MeshService, Site, Transport, WeightedSource},
+    names,
 };
 
 use super::{
@@ -11,7 +12,7 @@ use super::{
     routes::{RouteResolutionState, RouteResolver, RouteTarget},
 };
 use crate::{
-    index::{EffectiveMesh, MeshState, ObjectKey, ServiceInfo, ServicePortInfo},
+    index::{EffectiveMesh, MeshBlock, ObjectKey, ServiceInfo, ServicePortInfo},
     inject::{
         captured::names::service_fqdn,
         mesh::{MeshMember, select_services},
@@ -37,10 +38,19 @@ impl PolicyResolver<'_> {
                     endpoint_ports
                         .insert(namespace.to_owned(), self.index.endpoint_ports_by_service(namespace));
                 }
-                Err(error) => self.record_mesh_problem(mesh, error.reason, "namespaces", &error.message),
+                Err(error) => {
+                    // A block that is no longer in a policy cannot be fixed.
+                    if mesh
+                        .active_blocks()
+                        .flat_map(|block| &block.spec.namespaces)
+                        .any(|name| name == namespace)
+                    {
+                        self.record_mesh_problem(error.reason, "namespaces", &error.message);
+                    }
+                }
             }
         }
-        self.check_excluded_services(mesh);
+        mesh.active_blocks().for_each(|block| self.check_excluded_services(block, mesh));
         let members = select_services(&mesh.spec, self.namespace, self.index);
         // A listener reports the status of its Service's routes. The directory still needs those routes, for
         // the pods that are older than the listener.
@@ -108,16 +118,18 @@ impl PolicyResolver<'_> {
         entry
     }
 
-    fn check_excluded_services(&mut self, mesh: &EffectiveMesh) {
-        for entry in &mesh.spec.exclude {
+    fn check_excluded_services(&mut self, block: &MeshBlock, mesh: &EffectiveMesh) {
+        // The names in a cluster policy need not exist in every namespace.
+        let is_cluster_scoped = names::strip_cluster_prefix(&block.policy).is_some();
+        for entry in &block.spec.exclude {
             let key = match entry.split_once('/') {
                 Some((namespace, name)) => ObjectKey::new(namespace, name),
-                None if mesh.is_cluster_scoped() => continue,
+                None if is_cluster_scoped => continue,
                 None => ObjectKey::new(self.namespace, entry),
             };
             let message = if key.namespace != self.namespace && !mesh.spec.namespaces.contains(&key.namespace)
             {
-                if mesh.is_cluster_scoped() {
+                if is_cluster_scoped {
                     continue;
                 }
                 format!("Service {key} is not in a namespace of the mesh: correct or remove the entry")
@@ -126,22 +138,13 @@ impl PolicyResolver<'_> {
             } else {
                 continue;
             };
-            self.record_mesh_problem(mesh, "ServiceNotFound", "exclude", &message);
+            self.record_mesh_problem("ServiceNotFound", "exclude", &message);
         }
     }
 
-    /// Records a problem in a field of `mesh`, unless the mesh is no longer in a policy that could be fixed.
-    fn record_mesh_problem(
-        &mut self,
-        mesh: &EffectiveMesh,
-        reason: &'static str,
-        field: &str,
-        message: &str,
-    ) {
-        if mesh.state == MeshState::Active {
-            let message = format!("mesh.{field}: {message}");
-            self.record_problem(ResolveError { reason, unresolved_object: MESH_OBJECT.to_owned(), message });
-        }
+    fn record_mesh_problem(&mut self, reason: &'static str, field: &str, message: &str) {
+        let message = format!("mesh.{field}: {message}");
+        self.record_problem(ResolveError { reason, unresolved_object: MESH_OBJECT.to_owned(), message });
     }
 }
 

@@ -14,6 +14,7 @@ mod garbage_collection;
 mod identity;
 mod lifecycle;
 mod mesh;
+mod mesh_rules;
 mod metrics;
 mod openshift;
 mod other_webhook;

@@ -5,31 +5,41 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use crds::{names, settings::MeshAccess};
+
 use crate::{
     controller::conditions::{ConditionStatus, ConditionUpdate},
-    index::{EffectiveMesh, Index},
+    index::{Index, ObjectKey},
 };
 
-/// Returns the ResolvedRefs condition if the rules name an unused account.
+pub(crate) const ACCOUNT_NOT_IN_USE_REASON: &str = "AccountNotInUse";
+
+/// Returns the ResolvedRefs condition if the rules name an unused account. For a cluster policy, a name in
+/// `to` is in use if any selected namespace uses it.
 pub(in crate::controller) fn unused_accounts_condition(
-    mesh: &EffectiveMesh,
-    namespace: &str,
+    access: &MeshAccess,
+    policy: &ObjectKey,
     index: &Index,
 ) -> Option<ConditionUpdate> {
-    let access = &mesh.spec.access;
+    let (prefix, selected) = match names::strip_cluster_prefix(&policy.name) {
+        Some(name) => (String::new(), index.selected_namespaces(name)),
+        None => (format!("{}/", policy.namespace), Vec::new()),
+    };
     let servers = access.allow.iter().map(|rule| &rule.to).chain(access.open.iter().map(|rule| &rule.to));
-    let servers = servers.flatten().filter(|name| *name != "*" && !mesh.is_cluster_scoped());
+    let servers = servers.flatten().filter(|name| *name != "*");
     let callers = access.allow.iter().flat_map(|rule| &rule.from).map(ToString::to_string);
-    let mut unused: BTreeSet<String> =
-        servers.map(|name| format!("{namespace}/{name}")).chain(callers).collect();
+    let mut unused: BTreeSet<String> = servers.map(|name| format!("{prefix}{name}")).chain(callers).collect();
     let mut accounts_by_namespace: HashMap<String, HashSet<String>> = HashMap::new();
-    unused.retain(|account| {
-        let (namespace, name) = account.split_once('/').unwrap_or_default();
+    let mut is_in_use = |namespace: &str, name: &str| {
         let in_use = accounts_by_namespace.entry(namespace.to_owned()).or_insert_with(|| {
             let pods = index.pods.values_in(namespace);
             pods.iter().filter_map(|pod| pod.service_account()).map(str::to_owned).collect()
         });
-        if name == "*" { in_use.is_empty() } else { !in_use.contains(name) }
+        if name == "*" { !in_use.is_empty() } else { in_use.contains(name) }
+    };
+    unused.retain(|account| match account.split_once('/') {
+        Some((namespace, name)) => !is_in_use(namespace, name),
+        None => !selected.iter().any(|namespace| is_in_use(namespace, account)),
     });
     (!unused.is_empty()).then(|| {
         let message = format!(
@@ -37,6 +47,6 @@ pub(in crate::controller) fn unused_accounts_condition(
              misspelled name, because an account that no rule names in `to` admits every identity",
             Vec::from_iter(unused).join(", ")
         );
-        ConditionUpdate::new(ConditionStatus::Unknown, "AccountNotInUse", message)
+        ConditionUpdate::new(ConditionStatus::Unknown, ACCOUNT_NOT_IN_USE_REASON, message)
     })
 }

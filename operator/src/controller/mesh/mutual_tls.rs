@@ -15,10 +15,10 @@ use crds::{
 
 use crate::{
     controller::conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, PENDING_REASON, pluralize},
-    index::{ConfigSyncState, Index, ObjectKey, PodInfo},
+    index::{ConfigSyncState, EffectiveMesh, Index, ObjectKey, PodInfo},
     inject::{
         captured::BypassedHostname,
-        mesh::{PodMesh, desired_capture},
+        mesh::{PodMesh, desired_capture, extra_plaintext_fields},
     },
     sidecars::{OLD_SIDECAR_PROBLEM, SidecarMesh},
 };
@@ -35,6 +35,8 @@ const MAX_LISTED_CALLS: usize = 20;
 struct MeshPod {
     info: Arc<PodInfo>,
     mesh: PodMesh,
+    /// The merged mesh of all the pod's policies.
+    effective: Arc<EffectiveMesh>,
     /// Whether a new pod would get the filter.
     expects_filter: bool,
     sync_state: ConfigSyncState,
@@ -59,14 +61,16 @@ pub(in crate::controller) fn report_mutual_tls(
         updates.mutual_tls = Some(ConditionUpdate::new(ConditionStatus::Unknown, "NotAccepted", message));
         return;
     }
+    let are_all_strict =
+        !pods.is_empty() && pods.iter().all(|pod| pod.effective.spec.access.mode == MeshMode::Strict);
     let update = match mesh.access.mode {
-        MeshMode::Permissive => permissive_condition(&pods),
-        MeshMode::Strict => {
+        MeshMode::Permissive if !are_all_strict => permissive_condition(&pods),
+        MeshMode::Permissive | MeshMode::Strict => {
             let gaps = [
                 ("RefNotPermitted", describe_unexported_namespaces(policy, mesh, index)),
-                ("Overridden", describe_overridden_pods(policy, mesh, index)),
+                ("Overridden", describe_overridden_pods(policy, mesh, &pods)),
             ];
-            strict_condition(mesh, &pods, gaps)
+            strict_condition(&pods, gaps)
         }
     };
     let is_bypassable = update.status == ConditionStatus::False || update.reason == HOSTS_FILE_REASON;
@@ -85,11 +89,15 @@ pub(in crate::controller) fn report_mutual_tls(
 fn collect_pods(policy: &ObjectKey, spec: &SidecarPolicySpec, index: &Index) -> Vec<MeshPod> {
     let by_policy = index.pods_by_policy(&policy.namespace);
     let mut pods = BTreeMap::new();
+    let own_mesh = spec.mesh.as_ref();
     let mut add = |key: &ObjectKey, spec: &SidecarPolicySpec| {
-        if index.effective_mesh(key, spec).is_none_or(|mesh| mesh.policy != policy.name) {
+        let has_policy = |mesh: &EffectiveMesh| mesh.blocks.iter().any(|block| block.policy == policy.name);
+        let Some(effective) = index.effective_mesh(key, spec).filter(has_policy).map(Arc::new) else {
             return;
-        }
-        let desired = index.desired_config(key);
+        };
+        // A report confirms nothing while the ConfigMap has older rules.
+        let is_written = own_mesh.is_none_or(|mesh| index.is_mesh_written(key, &policy.name, mesh));
+        let desired = index.desired_config(key).filter(|_| is_written);
         let reports =
             index.sidecar_reports.get(key).filter(|reports| Some(&reports.desired) == desired.as_ref());
         let injected = by_policy.injected_pods(&key.name).filter(|pod| !pod.terminating);
@@ -98,6 +106,7 @@ fn collect_pods(policy: &ObjectKey, spec: &SidecarPolicySpec, index: &Index) -> 
             let pod = MeshPod {
                 info: Arc::clone(info),
                 mesh: PodMesh::from_annotations(&info.annotations),
+                effective: Arc::clone(&effective),
                 expects_filter: desired_capture(spec) == Some(MeshCapture::Filtered),
                 sync_state: status.map_or(ConfigSyncState::Pending, |status| status.state.clone()),
                 report: status.and_then(|status| status.mesh.clone()),
@@ -159,23 +168,27 @@ fn describe_unexported_namespaces(policy: &ObjectKey, mesh: &MeshSpec, index: &I
     Some(format!("calls to namespace {other} are plaintext, because it does not export its Services"))
 }
 
-/// Describes the pods that merge `policy` with another one whose different mesh takes precedence.
-fn describe_overridden_pods(policy: &ObjectKey, mesh: &MeshSpec, index: &Index) -> Option<String> {
-    let by_policy = index.pods_by_policy(&policy.namespace);
-    by_policy.matched_pods_by_combined_policy(&policy.name).find_map(|(name, mut pods)| {
-        let info = index.policy(&ObjectKey::new(&policy.namespace, name))?;
-        info.policy.as_ref().ok()?.spec.mesh.as_ref().filter(|other| *other != mesh)?;
-        let pod = pods.next()?;
-        Some(format!("pod {} uses the mesh of a policy with higher precedence", pod.name))
+/// Describes a meshed pod that runs without `policy`, or in which a policy with higher precedence permits
+/// plaintext that the Strict `mesh` does not.
+fn describe_overridden_pods(policy: &ObjectKey, mesh: &MeshSpec, pods: &[MeshPod]) -> Option<String> {
+    pods.iter().filter(|pod| pod.mesh.capture.is_some()).find_map(|pod| {
+        let name = &pod.info.name;
+        if !names::is_part_of_combined_policy(&policy.name, pod.info.injected_policy()?) {
+            return Some(format!("pod {name} started without this policy, and lacks its rules: restart it"));
+        }
+        let preceding = pod.effective.blocks.iter().take_while(|block| block.policy != policy.name);
+        preceding.filter(|block| [mesh.access.mode, block.spec.access.mode] == [MeshMode::Strict; 2]).find_map(|block| {
+            let field = *extra_plaintext_fields(&block.spec, mesh).first()?;
+            Some(format!(
+                "in pod {name}, {field} of policy {} permits more plaintext: remove it there, or add it to this policy",
+                block.policy
+            ))
+        })
     })
 }
 
 /// `gaps` holds the reason and the description of each problem that the pods' reports do not show.
-fn strict_condition(
-    mesh: &MeshSpec,
-    pods: &[MeshPod],
-    gaps: [(&'static str, Option<String>); 2],
-) -> ConditionUpdate {
+fn strict_condition(pods: &[MeshPod], gaps: [(&'static str, Option<String>); 2]) -> ConditionUpdate {
     use ConditionStatus::{False, True, Unknown};
     if pods.is_empty() && gaps.iter().all(|(_, text)| text.is_none()) {
         return ConditionUpdate::new(Unknown, NO_PODS_REASON, "no pod uses the mesh");
@@ -183,7 +196,7 @@ fn strict_condition(
     let findings = [
         (False, "SidecarTooOld", describe_old_sidecars(pods)),
         (False, "PodsNotMeshed", describe_unmeshed_pods(pods)),
-        (False, "FilterOutdated", describe_outdated_filters(mesh, pods)),
+        (False, "FilterOutdated", describe_outdated_filters(pods)),
         (False, PLAINTEXT_SEEN_REASON, describe_plaintext(pods)),
         (Unknown, HOSTS_FILE_REASON, describe_hosts_file(pods)),
         (Unknown, HOSTS_FILE_REASON, describe_bypasses(pods)),
@@ -198,14 +211,17 @@ fn strict_condition(
         return ConditionUpdate::new(*status, reason, sentences.join(". "));
     }
     let mut message = "every pod of the mesh requires mutual TLS for TCP".to_owned();
-    let open = mesh.access.open.iter().map(|rule| {
+    let mut meshes: Vec<&MeshSpec> = pods.iter().map(|pod| &pod.effective.spec).collect();
+    meshes.dedup_by(|one, other| std::ptr::eq(*one, *other));
+    let excluded: BTreeSet<String> = meshes.iter().flat_map(|mesh| &mesh.exclude).cloned().collect();
+    let open = meshes.iter().flat_map(|mesh| &mesh.access.open).map(|rule| {
         let ports: Vec<String> = rule.ports.iter().map(u16::to_string).collect();
         let accounts = if rule.to.is_empty() { "all accounts".to_owned() } else { rule.to.join(", ") };
         format!("{} of {accounts}", ports.join(", "))
     });
-    for (label, items) in [("Open ports", &open.collect::<Vec<_>>()), ("Excluded Services", &mesh.exclude)] {
+    for (label, items) in [("Open ports", open.collect::<BTreeSet<_>>()), ("Excluded Services", excluded)] {
         if !items.is_empty() {
-            message = format!("{message}. {label}: {}", items.join("; "));
+            message = format!("{message}. {label}: {}", Vec::from_iter(items).join("; "));
         }
     }
     ConditionUpdate::new(True, "Strict", message)
@@ -241,11 +257,12 @@ fn describe_unmeshed_pods(pods: &[MeshPod]) -> Option<String> {
     Some(format!("{} not meshed; pod {}: {cause}", pluralize(count, "pod is", "pods are"), pod.info.name))
 }
 
-fn describe_outdated_filters(mesh: &MeshSpec, pods: &[MeshPod]) -> Option<String> {
+fn describe_outdated_filters(pods: &[MeshPod]) -> Option<String> {
     let (count, pod) = find_pods(pods, |pod| match pod.mesh.capture {
         None => false,
         Some(MeshCapture::Filtered) => {
-            pod.mesh.open != mesh.access.open_ports(pod.info.service_account().unwrap_or_default())
+            pod.mesh.open
+                != pod.effective.spec.access.open_ports(pod.info.service_account().unwrap_or_default())
         }
         Some(_) => pod.expects_filter,
     })?;

@@ -64,11 +64,15 @@ fn reconcile(index: &Index, spec: &str) -> ReconcilePlan {
     reconcile_with(index, "mesh", None)
 }
 
-fn config(plan: &ReconcilePlan) -> SidecarConfig {
+fn config_map(plan: &ReconcilePlan) -> &ConfigMap {
     let Some(DesiredObject::ConfigMap(object)) = plan.objects_to_apply.first() else {
         panic!("{:?}", plan.conditions.accepted)
     };
-    serde_yaml::from_str(object.data.as_ref().unwrap().values().last().unwrap()).unwrap()
+    object
+}
+
+fn config(plan: &ReconcilePlan) -> SidecarConfig {
+    serde_yaml::from_str(config_map(plan).data.as_ref().unwrap().values().last().unwrap()).unwrap()
 }
 
 fn directory(plan: &ReconcilePlan) -> Mesh {
@@ -290,10 +294,10 @@ fn deleted_policy_keeps_rules_in_combination() {
             &format!("{{combine: {combines}, mesh: {{mode: Strict}}}}"),
         );
         add_meshed_pod(&index, "web", name, HOSTS_FILE);
-        let config = config(&reconcile_with(&index, name, None));
+        let applied =
+            LastAppliedConfig::from_config_map(config_map(&reconcile_with(&index, name, None))).unwrap();
         index.policies.set(key("mesh"), None);
         add_web_service(&index, "shop", "later");
-        let applied = LastAppliedConfig { config, provenance: Some(Default::default()) };
         let plan = reconcile_with(&index, name, Some(&applied));
         assert_eq!(directory(&plan).access.mode, MeshMode::Strict, "{name}");
         assert_eq!(service_names(&plan), ["shop/later"], "{name}");
@@ -383,8 +387,48 @@ fn combining_policy_reports_its_mesh() {
     assert_condition(conditions.mutual_tls.as_ref(), ConditionStatus::True, "Strict", "");
 
     add_policy_with_spec(&index, "shop", "data", "{mesh: {}}");
+    reconcile_with(&index, "data+mesh", None);
+    for name in ["data", "mesh"] {
+        let conditions = reconcile_with(&index, name, None).conditions;
+        assert_condition(conditions.mutual_tls.as_ref(), ConditionStatus::True, "Strict", "9090");
+    }
+
+    add_policy_with_spec(&index, "shop", "data", "{mesh: {mode: Strict, open: [{ports: [80]}]}}");
     let conditions = reconcile_with(&index, "mesh", None).conditions;
-    assert_condition(conditions.mutual_tls.as_ref(), ConditionStatus::False, "Overridden", "pod web");
+    assert_condition(
+        conditions.mutual_tls.as_ref(),
+        ConditionStatus::False,
+        "Overridden",
+        "mesh.open of policy data",
+    );
+
+    add_meshed_pod(&index, "web", "data", FILTERED);
+    let conditions = reconcile_with(&index, "mesh", None).conditions;
+    assert_condition(
+        conditions.mutual_tls.as_ref(),
+        ConditionStatus::False,
+        "Overridden",
+        "pod web started without",
+    );
+}
+
+#[test]
+fn rules_are_pending_until_combined_sidecars_confirm() {
+    let index = Index::default();
+    add_policy_with_spec(&index, "shop", "data", "{}");
+    add_meshed_pod(&index, "web", "data+mesh", r#"{"capture":"Filtered"}"#);
+    for allow in ["[]", "[{to: [web], from: []}]"] {
+        let spec = format!("{{combine: true, capture: Redirect, mesh: {{mode: Strict, allow: {allow}}}}}");
+        let check = |expected| {
+            let conditions = reconcile(&index, &spec).conditions;
+            assert_eq!([conditions.programmed.status, conditions.mutual_tls.unwrap().status], [expected; 2]);
+        };
+        check(ConditionStatus::Unknown);
+        reconcile_with(&index, "data+mesh", None);
+        check(ConditionStatus::Unknown);
+        record_report(&index, "data+mesh", Some(json!({"mode": "Strict"})));
+        check(ConditionStatus::True);
+    }
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Computes a policy's desired objects, stale objects and conditions from the index, without I/O.
 //!
 //! The ConfigMap does not depend on any pod, so a policy and its pods can be created in one `kubectl apply`.
-//! A policy that is not accepted changes nothing: its pods keep the last valid configuration.
+//! The pods of a policy that is not accepted keep the last valid configuration, apart from the [`fallback`].
+
+pub(super) mod fallback;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +28,8 @@ use super::{
 };
 use crate::{
     identity,
-    index::{EffectiveMesh, Index, MeshState, ObjectKey, OwnedKind, PolicyInfo},
-    inject::{InjectError, InjectSettings, combine::ListenerConflict, select, validate::check_bounds},
+    index::{EffectiveMesh, Index, ObjectKey, OwnedKind, PolicyInfo},
+    inject::{InjectError, InjectSettings, combine::PolicyConflict, select, validate::check_bounds},
     resolve::{
         ResolvedPolicy,
         deleted::{self, LastAppliedConfig},
@@ -73,7 +75,7 @@ pub struct OperatorInstallation {
 /// The changes and status that one reconcile of a policy should produce.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ReconcilePlan {
-    /// Objects to apply, in order.
+    /// Objects to apply, in order, starting with the ConfigMap.
     pub objects_to_apply: Vec<DesiredObject>,
     /// Objects of this policy that are no longer needed.
     pub objects_to_delete: Vec<StaleObject>,
@@ -81,6 +83,14 @@ pub(super) struct ReconcilePlan {
     pub pod_counts: PodCounts,
     /// Whether the policy has sidecars that this replica has not polled yet.
     pub awaiting_first_poll: bool,
+    /// Whether the plan is complete only if it was computed with the last applied configuration.
+    pub needs_applied_config: bool,
+}
+
+impl ReconcilePlan {
+    pub(super) fn is_accepted(&self) -> bool {
+        !self.objects_to_apply.is_empty()
+    }
 }
 
 /// An object to delete, provided that its UID still matches.
@@ -109,7 +119,7 @@ pub(super) fn plan(
     match &info.policy {
         Ok(policy) => {
             let mut plan = plan_parsed_policy(info, policy, index, context, applied);
-            // With `combine`, the policy that defines the mesh reports on all pods that use it.
+            // With `combine`, each policy that has a mesh reports on all pods that use it.
             if info.combined_sources.is_none() {
                 mesh::report_mutual_tls(&mut plan.conditions, &info.key, &policy.spec, index);
             }
@@ -139,11 +149,12 @@ fn plan_parsed_policy(
     let parts = info.combined_sources.as_ref();
     let provenance =
         parts.map(|parts| deleted::retain_deleted_policies(&mut resolution.config, policy, parts, applied));
-    if resolution.mesh.as_ref().is_some_and(|mesh| mesh.state == MeshState::PolicyDeleted)
-        && let Some(mesh) = &mut resolution.config.mesh
-        && let Some(previous) = applied.and_then(|applied| applied.config.mesh.as_ref())
+    if let Some(mesh) = &mut resolution.mesh
+        && let Some(directory) = &mut resolution.config.mesh
+        && let Some(applied) = applied
     {
-        mesh.access.clone_from(&previous.access);
+        mesh.restore_retained_rules(&applied.mesh_blocks, &info.key, index);
+        directory.access.clone_from(&mesh.spec.access);
     }
     remove_stale_cluster_ips(&mut resolution.config, index);
     if !info.has_all_source_policies() {
@@ -173,18 +184,19 @@ fn plan_parsed_policy(
     let desired = DesiredConfig::new(info.generation, versions.values());
     let sidecars = index.sidecar_pods(&info.key).len();
     let reports = index.sidecar_reports.get(&info.key);
-    let programmed = programmed_condition(sidecars, reports.as_deref(), &desired);
+    let mut programmed = programmed_condition(sidecars, reports.as_deref(), &desired);
     let is_combined = names::first_policy_name(&info.key.name) != info.key.name;
+    let own_mesh = policy.spec.mesh.as_ref().filter(|_| !is_combined);
+    if let Some(mesh) = own_mesh {
+        programmed = mesh::include_combined_sidecars(programmed, &info.key, mesh, index);
+    }
     // A key-value Service is created only for a single policy. A combination of merged policies uses the
     // Service of its main policy.
     let kv_service =
         policy.spec.kv.as_ref().filter(|_| !is_combined).map(|_| DesiredObject::kv_service(&info.key));
-    let mut local_rules = vec![read_rule("", "configmaps", Some(names::policy_object_name(&info.key.name)))];
-    if provenance.as_ref().map_or(policy.spec.injection.watch_own_pod, |provenance| provenance.watch_own_pod)
-    {
-        // Controllers generate pod names, so the rule cannot be restricted with `resourceNames`.
-        local_rules.push(read_rule("", "pods", None));
-    }
+    let watch_own_pod = provenance
+        .as_ref()
+        .map_or(policy.spec.injection.watch_own_pod, |provenance| provenance.watch_own_pod);
     let object_key = ObjectKey::new(&info.key.namespace, names::policy_object_name(&info.key.name));
     let config_map = DesiredObject::config_map(&object_key, &info.key, versions, provenance.as_ref())
         .with_mesh_selection(resolution.mesh.as_ref().map(EffectiveMesh::selection));
@@ -192,7 +204,7 @@ fn plan_parsed_policy(
     let apply = append_rbac_objects(
         &info.key,
         base_objects,
-        local_rules,
+        local_rules(&info.key, watch_own_pod),
         &resolution.endpoint_slice_namespaces,
         index,
         context,
@@ -213,8 +225,8 @@ fn plan_parsed_policy(
         updates.ready = update;
     }
     if updates.resolved_refs.status == ConditionStatus::True
-        && let Some(mesh) = &resolution.mesh
-        && let Some(update) = mesh::unused_accounts_condition(mesh, &info.key.namespace, index)
+        && let Some(mesh) = own_mesh.filter(|_| !select::is_cluster_scoped(policy))
+        && let Some(update) = mesh::unused_accounts_condition(&mesh.access, &info.key, index)
     {
         updates.resolved_refs = update;
     }
@@ -225,6 +237,8 @@ fn plan_parsed_policy(
         conditions: updates,
         pod_counts: count(Some(&desired)),
         awaiting_first_poll: sidecars > 0 && reports.is_none(),
+        needs_applied_config: !resolution.problems.is_empty()
+            || resolution.mesh.as_ref().is_some_and(EffectiveMesh::has_retained_blocks),
     }
 }
 
@@ -243,28 +257,19 @@ fn too_large_message(config: &SidecarConfig, size: usize) -> String {
     )
 }
 
-/// Returns the Conflicted condition if one of the policy's listeners is omitted from some pods because it
+/// Returns the Conflicted condition if one of the policy's settings is omitted from some pods because it
 /// conflicts with another policy.
 fn conflicted_condition(policy: &ObjectKey, index: &Index) -> Option<ConditionUpdate> {
     let by_policy = index.pods_by_policy(&policy.namespace);
     let policies = index.effective_policies(&policy.namespace);
     let mut all_conflicts = by_policy.combined_policy_names().iter().flat_map(|combination| {
-        let conflicts = select::listener_conflicts(&policies, &policy.namespace, combination).into_iter();
-        let relevant = conflicts.filter(|conflict| conflict.added_policy == policy.name);
+        let conflicts = select::policy_conflicts(&policies, &policy.namespace, combination).into_iter();
+        let relevant = conflicts.filter(|conflict| conflict.policy == policy.name);
         relevant.map(|conflict| (names::first_policy_name(combination), conflict))
     });
     let (main, conflict) = all_conflicts.next()?;
-    let ListenerConflict { listener, reason, .. } = conflict;
-    let added = index.policy(policy);
-    let spec = added.as_ref().and_then(|info| info.policy.as_ref().ok()).map(|policy| &policy.spec);
-    let message = match spec.is_some_and(|spec| spec.listeners().all(|other| other.name != listener)) {
-        true => format!(
-            "{listener} is omitted from the pods of policy {main}: {reason}. Keep it in only one policy"
-        ),
-        false => format!(
-            "listener {listener} is omitted from the pods of policy {main}: {reason}. Give it a different name or port"
-        ),
-    };
+    let PolicyConflict { setting, reason, remedy, .. } = conflict;
+    let message = format!("{setting} is omitted from the pods of policy {main}: {reason}. {remedy}");
     Some(ConditionUpdate::new(ConditionStatus::True, "Conflicted", message))
 }
 
@@ -281,6 +286,16 @@ fn serialize_versions(config: &SidecarConfig) -> Result<BTreeMap<String, String>
         }
     }
     Ok(versions)
+}
+
+/// Returns the permissions that sidecars need in their own namespace, apart from endpoints.
+fn local_rules(policy: &ObjectKey, watch_own_pod: bool) -> Vec<PolicyRule> {
+    let mut rules = vec![read_rule("", "configmaps", Some(names::policy_object_name(&policy.name)))];
+    if watch_own_pod {
+        // Controllers generate pod names, so the rule cannot be restricted with `resourceNames`.
+        rules.push(read_rule("", "pods", None));
+    }
+    rules
 }
 
 /// Appends the policy's Roles and then its RoleBindings to `objects`, which already holds the ConfigMap and
@@ -460,6 +475,16 @@ fn unparsable_policy_message(error: &str) -> String {
     )
 }
 
+/// Builds the plan for a combination whose ConfigMap cannot supply the settings of the `missing` policies.
+pub(super) fn unrecoverable_plan(missing: &[String]) -> ReconcilePlan {
+    let message = format!(
+        "this operator release can read neither policy {} nor its last applied settings: restore the policy, or \
+         restart its pods",
+        missing.join(", ")
+    );
+    rejected_plan("Unreadable", message, PodCounts::default())
+}
+
 fn rejected_plan(reason: &'static str, message: String, pods: PodCounts) -> ReconcilePlan {
     let updates = ConditionUpdates {
         accepted: ConditionUpdate::new(ConditionStatus::False, reason, message),
@@ -489,6 +514,7 @@ fn rejected_plan(reason: &'static str, message: String, pods: PodCounts) -> Reco
         conditions: updates,
         pod_counts: pods,
         awaiting_first_poll: false,
+        needs_applied_config: false,
     }
 }
 

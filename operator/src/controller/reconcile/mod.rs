@@ -24,8 +24,9 @@ use super::{
     JOB_TIMEOUT,
     apply::{Applier, ApplyError, ApplyOutcome, is_namespace_terminating},
     conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates},
+    config_writer::{ConfigWrite, ConfigWriter},
     evict::{self, Evictor},
-    live,
+    live, mesh,
     plan::{self, PlanContext, ReconcilePlan, StaleObject},
     reports::{self, PolicyReport, PolicyReportStore},
     rollout::RolloutManager,
@@ -34,10 +35,11 @@ use super::{
     status_poller::StatusPoller,
     sweep::{GarbageCollector, is_access_revoked},
 };
-use crate::{
-    index::{Index, ObjectKey, OwnedKind, PolicyInfo},
-    resolve::deleted,
-};
+use crate::index::{Index, ObjectKey, OwnedKind, PolicyInfo};
+
+/// Interval at which a cluster policy's unused accounts are checked. The pod that starts to use one may belong
+/// to any policy.
+const UNUSED_ACCOUNT_REQUEUE_DELAY: Duration = Duration::from_secs(30);
 
 /// Requeue delay while the watch cache is behind the API server.
 const STALE_CACHE_REQUEUE_DELAY: Duration = Duration::from_secs(10);
@@ -95,7 +97,7 @@ pub(super) enum ReconcileError {
     Apply(#[from] ApplyError),
     #[error("failed to list the pods that may still use an object before deleting it")]
     ListPods(#[source] kube::Error),
-    #[error("failed to read the applied configuration, the fallback for unresolved references")]
+    #[error("failed to read the applied configuration, the fallback for invalid and unresolved settings")]
     ReadAppliedConfig(#[source] kube::Error),
     #[error("timed out deleting {0} after {DELETE_TIMEOUT:?}")]
     DeleteTimedOut(String),
@@ -126,6 +128,7 @@ pub struct Reconciler {
     client: Client,
     context: PlanContext,
     applier: Applier,
+    config_writer: ConfigWriter,
     status_writer: StatusWriter,
     /// Partial status reports, one per namespace of a ClusterSidecarPolicy and one per set of merged
     /// policies.
@@ -139,6 +142,7 @@ impl Reconciler {
     /// Creates a reconciler. `instance` identifies this replica in Events.
     pub fn new(client: Client, index: Arc<Index>, context: PlanContext, instance: String) -> Self {
         Self {
+            config_writer: ConfigWriter::new(client.clone(), Arc::clone(&index), context.clone()),
             index,
             applier: Applier::new(client.clone()),
             status_writer: StatusWriter::new(client.clone(), instance, context.operator_install.is_some()),
@@ -155,6 +159,7 @@ impl Reconciler {
     pub(super) fn reset(&self) {
         self.evictor.reset();
         self.applier.reset();
+        self.config_writer.retain(|_| false);
         // Reset the rollout state so that pod events from an earlier leadership term are not replayed. They
         // may be out of date: a canary that was waiting for its image then may be running now.
         self.rollouts.retain_policies(|_| false);
@@ -166,13 +171,21 @@ impl Reconciler {
     /// Brings the objects and the status of one policy up to date.
     pub(super) async fn reconcile(&self, key: &ObjectKey) -> Result<RequeueAction, ReconcileError> {
         let kind = PolicyKind::from_key(key);
-        let Some(policy) = self.index.policy(key) else {
+        let write =
+            self.config_writer.write(key, &self.applier).await.map_err(ReconcileError::ReadAppliedConfig)?;
+        let Some(ConfigWrite { policy, mut plan, result }) = write else {
             return self.remove_report_from_status(key, kind).await;
         };
-        let Some(plan) = self.plan(key, &policy).await? else {
-            return self.remove_report_from_status(key, kind).await;
-        };
-        let applied = self.apply(&policy, &plan).await;
+        if let Ok(outcome) = result {
+            let config_map = ObjectKey::new(&key.namespace, names::policy_object_name(&key.name));
+            self.report_write(&policy, OwnedKind::ConfigMap, &config_map, outcome).await;
+        }
+        let applied = result.and(self.apply_other_objects(&policy, &plan).await);
+        if let Some(blocked) = self.config_writer.blocked_condition(&policy).filter(|_| plan.is_accepted()) {
+            plan.conditions.ready = blocked.clone();
+            plan.conditions.programmed = blocked;
+            plan.awaiting_first_poll = false;
+        }
         // The status is written even if applying failed, so that it shows the error.
         let report = build_report(&plan, applied.as_ref().err());
         let action = self.publish_report(key, kind, &policy, report).await;
@@ -180,41 +193,23 @@ impl Reconciler {
         action
     }
 
-    /// Computes the desired objects and conditions.
-    ///
-    /// Returns `None` if `key` names several merged policies and the settings of a missing one cannot be
-    /// recovered from the last applied configuration.
-    async fn plan(
-        &self,
-        key: &ObjectKey,
-        policy: &PolicyInfo,
-    ) -> Result<Option<ReconcilePlan>, ReconcileError> {
-        // Read the last applied configuration directly from the API server. That copy survives operator
-        // restarts and may be newer than the watch cache.
-        let applied = async || {
-            live::fetch_applied_config(&self.client, key).await.map_err(ReconcileError::ReadAppliedConfig)
-        };
-        if let Some(parts) = policy.combined_sources.as_ref().filter(|_| !policy.has_all_source_policies()) {
-            let applied = applied().await?;
-            if !deleted::can_rebuild_config(&key.name, parts, applied.as_ref()) {
-                return Ok(None);
-            }
-            return Ok(Some(plan::plan(policy, &self.index, &self.context, applied.as_ref())));
-        }
-        let plan = plan::plan(policy, &self.index, &self.context, None);
-        Ok(Some(match plan.conditions.resolved_refs.status {
-            // Some references do not resolve. Plan again with the last applied configuration, so that they
-            // keep their previous backends.
-            ConditionStatus::False => {
-                plan::plan(policy, &self.index, &self.context, applied().await?.as_ref())
-            }
-            ConditionStatus::True | ConditionStatus::Unknown => plan,
-        }))
+    /// Returns `true` if the mesh of `key` may have changed since the last call.
+    pub(super) fn take_mesh_change(&self, key: &ObjectKey) -> bool {
+        self.config_writer.take_mesh_change(key)
     }
 
-    /// Deletes stale objects, then applies the desired ones. Continues after a failure and returns the first
-    /// error. A RoleBinding is skipped if its Role exists but is not managed by the operator.
-    async fn apply(&self, info: &PolicyInfo, plan: &ReconcilePlan) -> Result<(), ApplyError> {
+    /// Brings only the ConfigMap of one policy up to date.
+    pub(super) async fn write_config(&self, key: &ObjectKey) -> Result<RequeueAction, ReconcileError> {
+        let write =
+            self.config_writer.write(key, &self.applier).await.map_err(ReconcileError::ReadAppliedConfig)?;
+        write.map(|write| write.result).transpose()?;
+        Ok(RequeueAction::AwaitChange)
+    }
+
+    /// Deletes stale objects, then applies the desired ones except the ConfigMap. Continues after a failure
+    /// and returns the first error. A RoleBinding is skipped if its Role exists but is not managed by the
+    /// operator.
+    async fn apply_other_objects(&self, info: &PolicyInfo, plan: &ReconcilePlan) -> Result<(), ApplyError> {
         let mut result = Ok(());
         for stale in &plan.objects_to_delete {
             match self.applier.delete(stale).await {
@@ -225,19 +220,14 @@ impl Reconciler {
             }
         }
         let mut unowned_roles = HashSet::new();
-        for desired in &plan.objects_to_apply {
+        for desired in plan.objects_to_apply.iter().filter(|object| object.kind() != OwnedKind::ConfigMap) {
             let kind = desired.kind();
             let key = desired.key();
             if kind == OwnedKind::RoleBinding && unowned_roles.contains(&key) {
                 continue;
             }
             match self.applier.apply(&info.key, desired, &self.index).await {
-                Ok(ApplyOutcome::Unchanged) => {}
-                Ok(ApplyOutcome::Written) => debug!(policy = %info.key, %kind, object = %key, "applied"),
-                Ok(ApplyOutcome::Repaired) => {
-                    info!(policy = %info.key, %kind, object = %key, "restored object that another client modified or deleted");
-                    self.status_writer.publish_repair(info, &format!("{kind} {key}")).await;
-                }
+                Ok(outcome) => self.report_write(info, kind, &key, outcome).await,
                 Err(error) => {
                     if kind == OwnedKind::Role && matches!(error, ApplyError::NotOwned { .. }) {
                         unowned_roles.insert(key);
@@ -247,6 +237,17 @@ impl Reconciler {
             }
         }
         result
+    }
+
+    async fn report_write(&self, info: &PolicyInfo, kind: OwnedKind, key: &ObjectKey, outcome: ApplyOutcome) {
+        match outcome {
+            ApplyOutcome::Unchanged => {}
+            ApplyOutcome::Written => debug!(policy = %info.key, %kind, object = %key, "applied"),
+            ApplyOutcome::Repaired => {
+                info!(policy = %info.key, %kind, object = %key, "restored object that another client modified or deleted");
+                self.status_writer.publish_repair(info, &format!("{kind} {key}")).await;
+            }
+        }
     }
 
     /// Writes a report to the policy's status. A report for merged policies, or for one namespace of a
@@ -267,7 +268,10 @@ impl Reconciler {
                 Ok(RequeueAction::AwaitChange)
             }
             PolicyKind::ClusterInNamespace => {
-                self.report_to_cluster_policy(key, Some(self.merge_with_combined_reports(key, report)));
+                self.report_to_cluster_policy(
+                    key,
+                    Some((policy.generation, self.merge_with_combined_reports(key, report))),
+                );
                 Ok(RequeueAction::AwaitChange)
             }
             PolicyKind::Cluster(name) => self.write_cluster_status(key, name).await,
@@ -312,11 +316,13 @@ impl Reconciler {
         reports::merge(&all).unwrap_or(own_report)
     }
 
-    /// Records or removes one namespace's report on a ClusterSidecarPolicy.
-    fn report_to_cluster_policy(&self, key: &ObjectKey, report: Option<PolicyReport>) {
+    /// Records or removes one namespace's report on a generation of a ClusterSidecarPolicy.
+    fn report_to_cluster_policy(&self, key: &ObjectKey, report: Option<(i64, PolicyReport)>) {
         let Some(info) = self.index.policy_as_written(key) else { return };
         let mut reports = self.reports.lock();
-        if reports.update(&info.key, &format!("namespace {}", key.namespace), report) {
+        let (generation, report) = report.unzip();
+        let is_new_generation = reports.record_generation(key, generation);
+        if reports.update(&info.key, &format!("namespace {}", key.namespace), report) || is_new_generation {
             // If one edit affects many namespaces, the queue merges these requeues into one job.
             self.index.requeue_policy(info.key.clone());
         }
@@ -329,18 +335,34 @@ impl Reconciler {
         name: &str,
     ) -> Result<RequeueAction, ReconcileError> {
         let Some(info) = self.index.policy_as_written(key) else { return Ok(RequeueAction::AwaitChange) };
-        let merged = {
+        let namespaces = self.index.selected_namespaces(name);
+        let (merged, is_current) = {
             let reports = self.reports.lock();
             let all = reports.get(&info.key);
-            if all.map_or(0, BTreeMap::len) < self.index.count_selected_namespaces(name) {
+            if all.map_or(0, BTreeMap::len) < namespaces.len() {
                 // Wait until every selected namespace has reported. Reports can be missing just after this
                 // replica becomes the leader.
                 return Ok(RequeueAction::AwaitChange);
             }
-            all.and_then(reports::merge)
+            let is_current = |namespace: &String| {
+                reports.generation(&ObjectKey::new(namespace, &key.name)) == Some(info.generation)
+            };
+            (all.and_then(reports::merge), namespaces.iter().all(is_current))
         };
-        self.write_status(&info, &merged.unwrap_or_else(|| plan::report_without_pods(&info, &self.context)))
-            .await
+        let mut report = merged.unwrap_or_else(|| plan::report_without_pods(&info, &self.context));
+        if !is_current {
+            report.withdraw_confirmations();
+        }
+        let mut recheck = RequeueAction::AwaitChange;
+        if let Some(mesh) = info.policy.as_ref().ok().and_then(|policy| policy.spec.mesh.as_ref())
+            && report.conditions.resolved_refs.status == ConditionStatus::True
+            && let Some(update) = mesh::unused_accounts_condition(&mesh.access, key, &self.index)
+        {
+            report.conditions.resolved_refs = update;
+            recheck = RequeueAction::Requeue(UNUSED_ACCOUNT_REQUEUE_DELAY);
+        }
+        let action = self.write_status(&info, &report).await?;
+        Ok(if action == RequeueAction::AwaitChange { recheck } else { action })
     }
 
     /// Writes the policy status.
@@ -453,6 +475,7 @@ impl Reconciler {
             }
         }
         self.applier.prune(&self.index);
+        self.config_writer.retain(|key| self.index.policy(key).is_some());
         let mut reports = self.reports.lock();
         reports.retain(|policy| self.index.policy_as_written(policy).is_some());
         drop(reports);
@@ -522,8 +545,11 @@ fn with_apply_error(updates: &ConditionUpdates, error: &ApplyError) -> Condition
         ApplyError::NotOwned { .. } => "NameTaken",
         ApplyError::Apply { .. } | ApplyError::Delete { .. } => "ApplyFailed",
     };
-    ConditionUpdates {
-        ready: ConditionUpdate::new(ConditionStatus::False, reason, error.to_string()),
-        ..updates.clone()
-    }
+    let ready = ConditionUpdate::new(ConditionStatus::False, reason, error.to_string());
+    let programmed = match error {
+        ApplyError::Apply { kind: OwnedKind::ConfigMap, .. }
+        | ApplyError::NotOwned { kind: OwnedKind::ConfigMap, .. } => ready.clone(),
+        _ => updates.programmed.clone(),
+    };
+    ConditionUpdates { programmed, ready, ..updates.clone() }
 }

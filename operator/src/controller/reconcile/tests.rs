@@ -335,3 +335,54 @@ async fn reelected_leader_ignores_old_canary_events() {
     }
     assert!(requests.lock().is_empty(), "the rollout is as it was");
 }
+
+#[tokio::test(start_paused = true)]
+async fn revocation_overtakes_hanging_writes() {
+    let (mock, requests) = testing::mock_api_server(Vec::new());
+    let server = tower::service_fn(move |request: hyper::Request<kube::client::Body>| {
+        let mock = mock.clone();
+        async move {
+            if request.uri().path().contains("/roles/") {
+                std::future::pending::<()>().await;
+            }
+            mock.send(request).await
+        }
+    });
+    let index = Arc::new(testing::empty_synced_index());
+    let reconciler =
+        Reconciler::new(Client::new(server, "a"), Arc::clone(&index), testing::context(), "one".to_owned());
+    let (_leader, leading) = tokio::sync::watch::channel(true);
+    tokio::spawn(crate::controller::run(Arc::new(reconciler), leading, Default::default()));
+    for (generation, caller) in [(1, "shop/web"), (2, "shop/ops")] {
+        let policy = json!({
+            "apiVersion": "sidecar.io/v1alpha1", "kind": "SidecarPolicy",
+            "metadata": {"namespace": "a", "name": "mesh", "generation": generation},
+            "spec": {"mesh": {"allow": [{"to": ["*"], "from": [caller]}]}},
+        });
+        let event = Event::Apply(serde_json::from_value(policy).unwrap());
+        index.on_policies_changed(&index.policies.apply_event(event, PolicyInfo::parse));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(
+            requests.lock().iter().any(|(_, body)| body["data"].to_string().contains(caller)),
+            "{caller}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn cluster_status_confirms_no_older_generation() {
+    let (reconciler, requests) = new_reconciler(json!({}));
+    testing::add_pod(&reconciler.index, "a", "web", &[]);
+    for (generation, namespace) in [(1, "a"), (2, "")] {
+        let policy = json!({
+            "apiVersion": "sidecar.io/v1alpha1", "kind": "ClusterSidecarPolicy",
+            "metadata": {"name": "mesh", "generation": generation}, "spec": {"mesh": {}},
+        });
+        let event = Event::Apply(serde_json::from_value(policy).unwrap());
+        reconciler.index.cluster_policies.apply_event(event, ClusterPolicyInfo::parse);
+        reconciler.reconcile(&ObjectKey::new(namespace, "cluster/mesh")).await.unwrap();
+    }
+    let requests = requests.lock();
+    let (_, status) = requests.iter().find(|(request, _)| request.ends_with("/mesh/status")).unwrap();
+    assert!(status.to_string().contains("not yet applied in every namespace"), "{status}");
+}

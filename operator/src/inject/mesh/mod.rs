@@ -1,6 +1,7 @@
 //! The Services of a mesh, a pod's record of its part in it, and the [`probes`] of a filtered pod.
 
 pub(super) mod members;
+mod merge;
 pub(super) mod probes;
 
 use std::collections::BTreeMap;
@@ -13,7 +14,10 @@ use crds::{
 };
 use serde::{Deserialize, Serialize};
 
-pub use self::members::{MeshMember, select_services};
+pub use self::{
+    members::{MeshMember, select_services},
+    merge::{extra_plaintext_fields, merge_meshes},
+};
 
 /// A pod's part in the mesh, as stored in the annotation [`annotations::MESH`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -342,7 +342,18 @@ fn combined_mesh_keeps_its_capture() {
     cluster.policies.extend([policy("a", platform), policy("b", json!({"combine": true, "mesh": {}}))]);
     let (pod, warnings) = cluster.admit(&web_pod());
     assert_eq!(record(&pod).capture, Some(MeshCapture::Filtered));
-    assert!(warnings.iter().any(|warning| warning.contains("policy b is skipped")), "{warnings:?}");
+    assert!(warnings.iter().all(|warning| !warning.contains("skipped")), "{warnings:?}");
+}
+
+#[test]
+fn other_policies_keep_ports_closed() {
+    let mut cluster = Cluster::new(json!({"mesh": {"open": [{"ports": [8080]}]}}));
+    cluster.policies.extend((0..8).map(|number| policy(&format!("a{number}"), json!({"combine": true}))));
+    let mesh = json!({"mode": "Strict", "open": [{"ports": [9090]}]});
+    cluster.policies.push(policy("platform", json!({"combine": true, "capture": "Redirect", "mesh": mesh})));
+    let (pod, warnings) = cluster.admit(&web_pod());
+    assert_eq!((record(&pod).capture, record(&pod).open), (Some(MeshCapture::Filtered), vec![9090]));
+    assert!(warnings.iter().any(|warning| warning.starts_with("mesh.open of policy")), "{warnings:?}");
 }
 
 #[test]

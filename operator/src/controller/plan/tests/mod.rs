@@ -273,7 +273,7 @@ fn keeps_previous_backend_unless_permission_revoked() {
     let config = |plan: &ReconcilePlan| -> SidecarConfig {
         serde_yaml::from_str(&config_map(plan).data.as_ref().unwrap()["sidecar.v1.yaml"]).unwrap()
     };
-    let to_applied = |plan: &ReconcilePlan| LastAppliedConfig { config: config(plan), provenance: None };
+    let to_applied = |plan: &ReconcilePlan| LastAppliedConfig { config: config(plan), ..Default::default() };
     let valid = testing::add_policy(
         &index,
         "a",
@@ -353,9 +353,7 @@ fn combined_policies_get_separate_config_map() {
 
     index.policies.set(info.key.clone(), None);
     assert!(index.is_policy_in_use(&key("data+extra")) && index.is_policy_in_use(&key("data")));
-    let origins =
-        config_map(&combined).metadata.annotations.as_ref().unwrap().get("sidecar.io/origins").unwrap();
-    let applied = LastAppliedConfig { config, provenance: serde_json::from_str(origins).unwrap() };
+    let applied = LastAppliedConfig::from_config_map(config_map(&combined)).unwrap();
     testing::add_policy(&index, "a", "data", "backends: [{addresses: ['10.0.0.3:80']}]");
     let after_deletion = plan(&index.policy(&key("data+extra")).unwrap(), &index, &context(), Some(&applied));
     let text = &config_map(&after_deletion).data.as_ref().unwrap()["sidecar.v1.yaml"];
@@ -429,6 +427,7 @@ fn deleted_policy_loses_rbac_when_export_revoked() {
     let applied = LastAppliedConfig {
         config: serde_json::from_value(serde_json::json!({"http": [listener]})).unwrap(),
         provenance: serde_json::from_value(serde_json::json!({"added": {"extra": ["s3"]}})).unwrap(),
+        mesh_blocks: Vec::new(),
     };
     for (consumer, is_granted) in [("a", true), ("z", false)] {
         index.namespaces.set(ObjectKey::new("", "b"), Some(NamespaceInfo::from_export_annotation(consumer)));
