@@ -20,7 +20,7 @@ use super::{
 /// Maximum number of objects per list response.
 const PAGE_SIZE: u32 = 200;
 
-/// Conditions in dependency order. The first one that is not `True` is the root cause.
+/// Conditions in dependency order. The root cause is the first one that is False, or else Unknown.
 const CONDITIONS_IN_DEPENDENCY_ORDER: [&str; 4] =
     [conditions::ACCEPTED, conditions::RESOLVED_REFS, conditions::PROGRAMMED, conditions::READY];
 /// Condition reason while the operator is still polling the sidecars.
@@ -134,7 +134,8 @@ fn status_problems(metadata: &ObjectMeta, status: Option<&SidecarPolicyStatus>) 
     let cause = CONDITIONS_IN_DEPENDENCY_ORDER
         .iter()
         .filter_map(|kind| find_condition(kind))
-        .find(|condition| condition.status != "True");
+        .filter(|condition| condition.status != "True")
+        .min_by_key(|condition| condition.status != "False");
     match cause {
         Some(condition) if condition.status == "False" => {
             problems.push((Severity::Error, describe(condition)))

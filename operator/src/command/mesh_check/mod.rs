@@ -1,5 +1,6 @@
 //! The mesh's part of `kubectl sidecar check`, `status` and `explain`.
 
+mod accounts;
 mod blocking;
 mod pod_state;
 mod pods;
@@ -32,7 +33,10 @@ pub(super) async fn check_cluster(
     };
     // The check of all pods reports a failure to list them.
     let pods = pods.unwrap_or_default();
-    let mut findings = Vec::new();
+    let mut findings = match only_namespace.filter(|_| !pods.is_empty()) {
+        Some(namespace) => accounts::check_cluster_policy_statuses(client, namespace).await,
+        None => Vec::new(),
+    };
     for pods in pods.chunk_by(|a, b| a.namespace == b.namespace) {
         let namespace = &pods[0].namespace;
         let pods: Vec<&CheckedPod> = pods.iter().collect();

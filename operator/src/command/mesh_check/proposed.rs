@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -12,16 +13,15 @@ use crds::{
     settings::{MeshAccess, MeshMode},
 };
 use futures::{StreamExt, stream};
-use k8s_openapi::api::{
-    core::v1::{Namespace, ServiceAccount},
-    networking::v1::NetworkPolicy,
-};
-use kube::{Api, Client, ResourceExt, api::ListParams};
+use k8s_openapi::api::{core::v1::Namespace, networking::v1::NetworkPolicy};
+use kube::{Api, Client, ResourceExt};
 use tokio::time::sleep;
 
 use super::{
+    accounts::check_proposed_accounts,
     blocking,
     pods::{CheckedPod, Manifests, list_pods, name_pods},
+    suggestion::fetch_policies,
 };
 use crate::{
     command::{
@@ -32,7 +32,7 @@ use crate::{
         services::ServiceLookup,
     },
     inject::{
-        mesh::select_services,
+        mesh::{merge_meshes, select_services},
         select::{is_cluster_scoped, selector_matches},
         services::ServiceInfoSource,
     },
@@ -63,11 +63,9 @@ pub(in crate::command) async fn check_proposed_policy(
         let pods = listed.unwrap_or_default();
         let was_meshed = |pod: &&CheckedPod| uses_policy(pod, policy) && pod.mesh.capture.is_some();
         let meshed: Vec<&CheckedPod> = pods.iter().filter(was_meshed).collect();
-        return match client.filter(|_| !meshed.is_empty()) {
-            Some(client) if has_stored_mesh(client, policy, &meshed[0].namespace).await => {
-                check_removal(&meshed)
-            }
-            _ => Vec::new(),
+        return match client {
+            Some(client) => check_removal(&find_pods_losing_mesh(client, policy, &meshed).await),
+            None => Vec::new(),
         };
     };
     let mut problems = Vec::new();
@@ -75,6 +73,10 @@ pub(in crate::command) async fn check_proposed_policy(
         problems.push(unknown("pods", &error));
         Vec::new()
     });
+    if let Some(client) = client {
+        let findings = check_proposed_accounts(policy, &mesh.access, namespace, manifests, client).await;
+        problems.extend(findings.into_iter().map(|finding| (finding.severity, finding.text)));
+    }
     let used_namespaces =
         pods.iter().filter(|pod| uses_policy(pod, policy)).map(|pod| pod.namespace.as_str());
     let namespaces: BTreeSet<&str> = used_namespaces.chain(scope).collect();
@@ -104,14 +106,43 @@ fn unknown(subject: &str, error: &kube::Error) -> Problem {
     (severity, text)
 }
 
-/// Returns `true` unless the cluster's version of `policy` is known to have no mesh, as is the case if its
-/// pods get their mesh from another policy.
-async fn has_stored_mesh(client: &Client, policy: &SidecarPolicy, namespace: &str) -> bool {
-    let Ok(stored) = super::suggestion::fetch_policies(client, namespace).await else { return true };
-    stored.iter().any(|stored| stored.metadata.name == policy.metadata.name && stored.spec.mesh.is_some())
+/// Returns the pods whose only mesh is in the cluster's version of `policy`, or may be.
+async fn find_pods_losing_mesh<'a>(
+    client: &Client,
+    policy: &SidecarPolicy,
+    meshed: &[&'a CheckedPod],
+) -> Vec<&'a CheckedPod> {
+    let mut losing = Vec::new();
+    for pods in meshed.chunk_by(|a, b| a.namespace == b.namespace) {
+        let Ok(stored) = fetch_policies(client, &pods[0].namespace).await else {
+            losing.extend_from_slice(pods);
+            continue;
+        };
+        if stored
+            .iter()
+            .any(|stored| stored.metadata.name == policy.metadata.name && stored.spec.mesh.is_some())
+        {
+            losing.extend(pods.iter().copied().filter(|pod| other_meshes(pod, policy, &stored).is_empty()));
+        }
+    }
+    losing
+}
+
+/// Returns the meshes that a pod gets from its policies other than `policy`.
+fn other_meshes<'a>(
+    pod: &CheckedPod,
+    policy: &SidecarPolicy,
+    stored: &'a [Arc<SidecarPolicy>],
+) -> Vec<&'a MeshSpec> {
+    let others =
+        stored.iter().filter(|other| other.metadata.name != policy.metadata.name && uses_policy(pod, other));
+    others.filter_map(|other| other.spec.mesh.as_ref()).collect()
 }
 
 fn check_removal(meshed: &[&CheckedPod]) -> Vec<Problem> {
+    if meshed.is_empty() {
+        return Vec::new();
+    }
     let has_filter = |pod: &&CheckedPod| pod.mesh.capture == Some(MeshCapture::Filtered);
     let filtered: Vec<&CheckedPod> = meshed.iter().copied().filter(has_filter).collect();
     vec![if filtered.is_empty() {
@@ -145,13 +176,12 @@ impl NamespaceCheck<'_> {
     async fn run(&self, pods: Vec<&CheckedPod>) -> Vec<Problem> {
         let mut problems = self.check_namespaces().await;
         problems.extend(self.check_excluded_services());
-        problems.extend(self.check_accounts().await);
         let own: Vec<&CheckedPod> =
             pods.iter().copied().filter(|pod| uses_policy(pod, self.policy)).collect();
         if self.mesh.access.mode == MeshMode::Strict {
             problems.extend(self.check_unmeshed_pods(&pods));
-            problems.extend(self.check_traffic(&own).await);
         }
+        problems.extend(self.check_traffic(&own).await);
         let templates = self.manifests.pods(self.namespace);
         let is_selected = |pod: &&CheckedPod| selector_matches(&self.policy.spec.pod_selector, &pod.labels);
         let affected: Vec<&CheckedPod> = pods.into_iter().chain(&templates).filter(is_selected).collect();
@@ -201,44 +231,6 @@ impl NamespaceCheck<'_> {
         self.mesh.exclude.iter().filter(|_| !is_cluster_scoped(self.policy)).filter_map(check).collect()
     }
 
-    /// Reports the accounts in the rules that are neither in the cluster nor in the manifests.
-    async fn check_accounts(&self) -> Vec<Problem> {
-        let Some(client) = self.client else { return Vec::new() };
-        let access = &self.mesh.access;
-        let servers = access.allow.iter().map(|rule| &rule.to).chain(access.open.iter().map(|rule| &rule.to));
-        let servers = servers.flatten().filter(|_| !is_cluster_scoped(self.policy));
-        let callers = access.allow.iter().flat_map(|rule| &rule.from).map(ToString::to_string);
-        let accounts: BTreeSet<String> =
-            servers.map(|name| format!("{}/{name}", self.namespace)).chain(callers).collect();
-        let mut names_by_namespace: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (namespace, name) in accounts.iter().filter_map(|account| account.split_once('/')) {
-            // Kubernetes creates the account `default` in every namespace.
-            if !["*", "default"].contains(&name) {
-                names_by_namespace.entry(namespace).or_default().push(name);
-            }
-        }
-        let mut problems = Vec::new();
-        for (namespace, names) in names_by_namespace {
-            let api = Api::<ServiceAccount>::namespaced(client.clone(), namespace);
-            let mut existing: Vec<String> = match api.list_metadata(&ListParams::default()).await {
-                Ok(listed) => listed.iter().map(ResourceExt::name_any).collect(),
-                Err(error) => {
-                    problems.push(unknown(&format!("ServiceAccounts of namespace {namespace}"), &error));
-                    continue;
-                }
-            };
-            existing
-                .extend(self.manifests.parse::<ServiceAccount>(namespace).iter().map(ResourceExt::name_any));
-            for name in names.into_iter().filter(|name| !existing.iter().any(|other| other == name)) {
-                let text = format!(
-                    "mesh: ServiceAccount {namespace}/{name} does not exist: create it, or correct its name"
-                );
-                problems.push((Severity::Error, text));
-            }
-        }
-        problems
-    }
-
     /// Reports the running pods that Strict mode would cut off, because they are not meshed.
     fn check_unmeshed_pods(&self, pods: &[&CheckedPod]) -> Vec<Problem> {
         let unmeshed = || pods.iter().copied().filter(|pod| pod.mesh.capture.is_none());
@@ -269,11 +261,16 @@ impl NamespaceCheck<'_> {
         problems
     }
 
-    /// Compares the recent traffic of the policy's sidecars with the proposed rules.
+    /// Compares the recent traffic of the policy's sidecars with the rules that they would enforce.
     async fn check_traffic(&self, pods: &[&CheckedPod]) -> Vec<Problem> {
         let Some(client) = self.client else { return Vec::new() };
-        let meshed: Vec<&CheckedPod> =
-            pods.iter().copied().filter(|pod| pod.mesh.capture.is_some()).collect();
+        let stored = fetch_policies(client, self.namespace).await.unwrap_or_default();
+        let merged = |pod: &CheckedPod| {
+            merge_meshes(other_meshes(pod, self.policy, &stored).into_iter().chain([self.mesh]))
+        };
+        let is_strict =
+            |pod: &&CheckedPod| pod.mesh.capture.is_some() && merged(pod).access.mode == MeshMode::Strict;
+        let meshed: Vec<&CheckedPod> = pods.iter().copied().filter(is_strict).collect();
         let mut reports: Vec<(&CheckedPod, Option<MeshReport>)> = stream::iter(meshed.iter().copied())
             .map(|pod| async move {
                 (pod, PodProxy::new(client, &pod.namespace, &pod.name).query_mesh().await.ok().flatten())
@@ -288,7 +285,7 @@ impl NamespaceCheck<'_> {
         for (pod, report) in reports {
             let Some(report) = report else { continue };
             missing -= 1;
-            for call in unready_calls(report, self.mesh, self.namespace) {
+            for call in unready_calls(report, &merged(pod), self.namespace) {
                 pods_by_call.entry(call).or_default().push(pod);
             }
         }

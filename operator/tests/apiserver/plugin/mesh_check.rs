@@ -75,9 +75,9 @@ async fn proposed_change_names_affected_pods() -> Result<()> {
     let workstation = setup().await?;
     let strict = json!({"mode": "Strict", "namespaces": ["typo"], "exclude": ["crat"], "open": [{"to": ["wbe"], "ports": [80]}]});
     let strict_findings = [
+        "/wbe does not exist",
         "namespace typo does not exist",
         "/crat does not exist",
-        "/wbe does not exist",
         "would not call pod cart of Service cart",
         "NetworkPolicy lock blocks",
     ];
@@ -101,5 +101,28 @@ async fn suggested_network_policy_is_accepted() -> Result<()> {
     assert_prints(&workstation, "apply -f suggested.yaml", &["sidecar-mesh-mesh created"])?;
     let checked = workstation.kubectl("sidecar check --network-policy -n kube-public")?;
     ensure!(!checked.succeeded && checked.stderr.contains("has a mesh"), "{checked:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn proposed_cluster_policy_names_missing_accounts() -> Result<()> {
+    let workstation = Workstation::new().await?;
+    workstation
+        .create(&[json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "api"}})])?;
+    let own = workstation.namespace.as_str();
+    for (selected, to, from, expected) in [
+        (own, "apii", "api", "ServiceAccount apii does not exist in any selected namespace"),
+        ("kube-public", "api", "api", "ServiceAccount api does not exist in any selected namespace"),
+        (own, "api", "wbe", "/wbe does not exist"),
+        (own, "api", "api", "is valid"),
+    ] {
+        let mut policy = policy(&json!({
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": selected}},
+            "mesh": {"allow": [{"to": [to], "from": [format!("{own}/{from}")]}]},
+        }));
+        policy["kind"] = json!("ClusterSidecarPolicy");
+        fs::write(workstation.path("policy.json"), policy.to_string())?;
+        assert_prints(&workstation, "sidecar check -n $NS -f policy.json", &[expected])?;
+    }
     Ok(())
 }
