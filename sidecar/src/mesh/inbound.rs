@@ -9,7 +9,7 @@ use crds::{config::MeshProtocol, mesh::EdgeProtocol, units::Address};
 use sidecar_l4_proxy::relay;
 use sidecar_net::{
     AcceptedConnection, ConnectTarget, ConnectionPermit, Socket, Stream, connect,
-    mesh::{CallOutcome, Caller, TunnelProtocol, TunnelReply, TunnelRequest},
+    mesh::{CallOutcome, Caller, TunnelHeader, TunnelProtocol, TunnelReply, TunnelRequest, carries_http},
     probe_half_open,
 };
 
@@ -18,12 +18,17 @@ use super::{MeshState, WrittenListener, handles::ListenerKey};
 /// Shorter than the connect timeout of the mesh's clients, so that they learn the reason.
 const APPLICATION_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// An accepted tunnel and its connection to the application.
+type Connections = (Socket, Stream, ConnectionPermit);
+
 /// Where a tunnel leads.
 enum Delivery {
     /// A listener of the configuration has the port.
     Written(WrittenListener),
     Http,
     Opaque,
+    /// No Service declares the protocol, so the first bytes decide.
+    Detect,
 }
 
 pub(super) async fn serve(state: Arc<MeshState>, accepted: AcceptedConnection) {
@@ -33,10 +38,15 @@ pub(super) async fn serve(state: Arc<MeshState>, accepted: AcceptedConnection) {
     let opened = Box::pin(async {
         let request = state.server.accept(socket).await?;
         let application = SocketAddr::new(local.ip().to_canonical(), request.header.port);
-        open(&state, request, application, permit).await
+        let connections = open(&state, request, application, permit).await?;
+        io::Result::Ok(connections.map(|connections| (application.port(), connections)))
     });
     match opened.await {
-        Ok(Some((tunnel, application, _permit))) => relay(tunnel.into(), application).await,
+        Ok(Some((port, (tunnel, application, _permit)))) => tokio::select! {
+            () = relay(tunnel.into(), application) => {}
+            // From then on, the application may trust the identity header on this port.
+            () = state.wait_until_declared_http(port) => {}
+        },
         Ok(None) => {}
         Err(error) => {
             // A client that only connects and leaves is usually a port scanner or a TCP probe.
@@ -55,7 +65,7 @@ async fn open(
     request: TunnelRequest,
     application: SocketAddr,
     permit: ConnectionPermit,
-) -> io::Result<Option<(Socket, Stream, ConnectionPermit)>> {
+) -> io::Result<Option<Connections>> {
     if let Some(reply) = reply_without_application(state, &request) {
         return request.finish(reply).await.map(|()| None);
     }
@@ -98,15 +108,46 @@ async fn open(
                 return Ok(None);
             }
         }
-        Delivery::Opaque => {
+        Delivery::Opaque | Delivery::Detect => {
             if let Ok(server) = connect(target, &[], &[], APPLICATION_CONNECT_TIMEOUT).await {
                 record(&caller, false);
-                return Ok(Some((request.accept(caller).await?, server, permit)));
+                let header = request.header.clone();
+                let connections = (request.accept(caller).await?, server, permit);
+                return Ok(match delivery {
+                    Delivery::Detect => divert_http(state, &header, application, connections).await,
+                    _ => Some(connections),
+                });
             }
         }
     }
     record(&caller, true);
     request.finish(TunnelReply::ApplicationDown).await.map(|()| None)
+}
+
+/// Passes a tunnel to the HTTP listener if it turns out to carry HTTP, and otherwise returns the connections.
+async fn divert_http(
+    state: &MeshState,
+    header: &TunnelHeader,
+    application: SocketAddr,
+    (mut socket, mut server, permit): Connections,
+) -> Option<Connections> {
+    let Socket::Tunnel(tunnel) = &mut socket else { return None };
+    match carries_http(tunnel, &mut server).await {
+        Ok(false) => return Some((socket, server, permit)),
+        Ok(true) => {
+            // After an orderly close, the application might take an incomplete line for a request.
+            server.reset_on_drop();
+            drop(server);
+            state.server.count_as_http(tunnel, header);
+            let connection = AcceptedConnection::from_registered(socket, permit);
+            drop(state.handles.feed(&ListenerKey::Inbound(application), connection).await);
+        }
+        Err(_) => {
+            server.reset_on_drop();
+            Stream::from(socket).reset_on_drop();
+        }
+    }
+    None
 }
 
 /// Returns the reply to a request that does not concern this pod's application.
@@ -126,24 +167,13 @@ fn choose_delivery(state: &MeshState, application: &Address, request: &TunnelReq
     if let Some(listener) = written.iter().find(|listener| listener.endpoint.is_reachable_at(application)) {
         return Delivery::Written(listener.clone());
     }
-    // On a declared HTTP port, a caller must not be able to forge its identity header inside an opaque tunnel.
-    match request.header.protocol == TunnelProtocol::Http || is_declared_http(state, request.header.port) {
-        true => Delivery::Http,
-        false => Delivery::Opaque,
+    match state.declared_protocol(request.header.port) {
+        MeshProtocol::Http => Delivery::Http,
+        MeshProtocol::Opaque => Delivery::Opaque,
+        // The caller's label can save the detection, but can never avoid the HTTP listener.
+        MeshProtocol::Detect if request.header.protocol == TunnelProtocol::Http => Delivery::Http,
+        MeshProtocol::Detect => Delivery::Detect,
     }
-}
-
-/// Returns `true` if a Service declares the container port as HTTP, and none declares it as anything else.
-fn is_declared_http(state: &MeshState, port: u16) -> bool {
-    let Some(account) = state.server.account() else { return false };
-    let directory = state.directory();
-    let served = state.options.served_ports.iter().filter(|served| served.container_port == port);
-    let mut protocols = served.filter_map(|served| {
-        let service = format!("{}/{}", account.namespace, served.service);
-        Some(directory.port(&service, served.service_port)?.protocol)
-    });
-    protocols.clone().any(|protocol| protocol == MeshProtocol::Http)
-        && protocols.all(|protocol| protocol != MeshProtocol::Opaque)
 }
 
 fn record(caller: &Caller, has_failed: bool) {

@@ -9,6 +9,7 @@ use std::{
 };
 
 use crds::{
+    config::MeshProtocol,
     mesh::{MeshCapture, MeshReport, ServedPort},
     names::{ADMIN_PORT, MESH_REDIRECT_PORT},
     settings::MeshMode,
@@ -143,6 +144,29 @@ impl MeshState {
     pub(crate) async fn wait_until_configured(&self) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.directory.subscribe().wait_for(Option::is_some).await;
+    }
+
+    /// Returns the protocol of a container port. Callers choose the Service, so the port is HTTP if any of the
+    /// pod's Services says so, and opaque only if all of them do.
+    pub(super) fn declared_protocol(&self, port: u16) -> MeshProtocol {
+        let Some(account) = self.server.account() else { return MeshProtocol::Detect };
+        let directory = self.directory();
+        let served = self.options.served_ports.iter().filter(|served| served.container_port == port);
+        let protocols = served.map(|served| {
+            let service = format!("{}/{}", account.namespace, served.service);
+            directory.port(&service, served.service_port).map_or(MeshProtocol::Detect, |port| port.protocol)
+        });
+        let precedence = |protocol: &MeshProtocol| match protocol {
+            MeshProtocol::Opaque => 0,
+            MeshProtocol::Detect => 1,
+            MeshProtocol::Http => 2,
+        };
+        protocols.max_by_key(precedence).unwrap_or_default()
+    }
+
+    pub(super) async fn wait_until_declared_http(&self, port: u16) {
+        let mut directory = self.directory.subscribe();
+        while self.declared_protocol(port) != MeshProtocol::Http && directory.changed().await.is_ok() {}
     }
 
     pub(super) fn connection_count(&self) -> usize {

@@ -136,9 +136,7 @@ impl Stream {
     pub async fn wait_for_peer_close(&mut self) -> bool {
         self.socket().wait_for_peer_close().await;
         match self {
-            Self::Plain(Socket::Tunnel(tunnel)) => {
-                tunnel.session.peek().await.is_ok_and(|unread| !unread.is_empty())
-            }
+            Self::Plain(Socket::Tunnel(tunnel)) => tunnel.has_unread_data().await,
             Self::Plain(socket) => ioctl_fionread(socket).is_ok_and(|unread| unread > 0),
             Self::Tls(session) => session.peek().await.is_ok_and(|unread| !unread.is_empty()),
         }

@@ -1,6 +1,7 @@
 //! Tests the mesh between sidecar processes. The cluster scenarios cover redirection and discovery.
 
 mod access;
+mod client_id;
 mod fallback;
 mod lifecycle;
 mod protocols;

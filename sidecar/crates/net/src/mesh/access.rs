@@ -26,7 +26,7 @@ use crate::{
 /// The authenticated client of an inbound tunnel.
 #[derive(Debug)]
 pub struct Caller {
-    account: Account,
+    pub(super) account: Account,
     client_id: Box<str>,
     port: u16,
     credentials: PresentedCredentials,
@@ -96,7 +96,7 @@ impl Caller {
         }
     }
 
-    fn revoke(&self) {
+    pub(super) fn revoke(&self) {
         self.is_revoked.store(true, Ordering::Release);
         self.reader.wake();
     }

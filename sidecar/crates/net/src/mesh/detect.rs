@@ -69,7 +69,7 @@ async fn detect_when_readable(client: &AsyncTcpStream) -> Detection {
 }
 
 /// Waits for data or EOF, and passes the unread bytes to `inspect`.
-async fn peek<T>(socket: &AsyncTcpStream, inspect: impl Fn(&[u8]) -> T) -> io::Result<T> {
+pub(super) async fn peek<T>(socket: &AsyncTcpStream, inspect: impl Fn(&[u8]) -> T) -> io::Result<T> {
     loop {
         poll_fn(|context| socket.poll_read_ready(context)).await?;
         let mut buffer = Buffer::acquire(SMALL_BUFFER_SIZE);

@@ -11,6 +11,8 @@ mod edges;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod header;
+mod header_scan;
+mod inspect;
 mod peer;
 mod server;
 mod tunnel;
@@ -19,6 +21,7 @@ pub use access::Caller;
 pub use client::TunnelClient;
 pub use edges::{CallOutcome, EdgeCounters, EdgeTable, OpenEdgeGuard};
 pub use header::{TunnelHeader, TunnelProtocol, TunnelReply};
+pub use inspect::carries_http;
 pub(crate) use peer::TunnelCall;
 pub use peer::{TunnelPeer, TunnelTarget};
 pub use server::{TunnelRequest, TunnelServer};

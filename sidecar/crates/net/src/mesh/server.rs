@@ -79,16 +79,35 @@ impl TunnelServer {
         request: &TunnelRequest,
         protocol: EdgeProtocol,
     ) -> Result<Arc<Caller>, Arc<Caller>> {
-        let port = request.header.port;
+        self.admit(&request.account, &request.session, &request.header, protocol)
+    }
+
+    /// Counts an accepted tunnel as HTTP from now on. A caller that is no longer allowed stays revoked.
+    pub fn count_as_http(&self, tunnel: &mut Tunnel, header: &TunnelHeader) {
+        if let Some(caller) = tunnel.caller().filter(|caller| !caller.is_revoked())
+            && let Ok(caller) = self.admit(&caller.account, &tunnel.session, header, EdgeProtocol::Http)
+        {
+            tunnel.set_caller(caller);
+        }
+    }
+
+    fn admit(
+        &self,
+        account: &Account,
+        session: &TlsSession<AsyncTcpStream>,
+        header: &TunnelHeader,
+        protocol: EdgeProtocol,
+    ) -> Result<Arc<Caller>, Arc<Caller>> {
+        let port = header.port;
         let edge = self.edges.get(EdgeKey {
             direction: Direction::Inbound,
-            peer: request.account.to_string(),
-            service: request.header.service.clone(),
+            peer: account.to_string(),
+            service: header.service.clone(),
             port,
             protocol,
             transport: EdgeTransport::Tls,
         });
-        let caller = Caller::new(request.account.clone(), request.session.peer_certificates(), port, edge);
+        let caller = Caller::new(account.clone(), session.peer_certificates(), port, edge);
         match self.account().is_some_and(|local| self.access.admit(&caller, &local)) {
             true => Ok(caller),
             false => Err(caller),

@@ -3,14 +3,16 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, LazyLock},
     task::{Context, Poll},
 };
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{Caller, OpenEdgeGuard};
-use crate::{AsyncTcpStream, tls_session::TlsSession};
+use super::{Caller, OpenEdgeGuard, header_scan::ClientIdScan};
+use crate::{AsyncTcpStream, limits::LogThrottle, tls_session::TlsSession};
+
+static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
 
 /// One end of an open tunnel. An inbound tunnel fails as soon as its caller's access is revoked.
 #[derive(Debug)]
@@ -18,6 +20,9 @@ pub struct Tunnel {
     pub(crate) session: TlsSession<AsyncTcpStream>,
     caller: Option<Arc<Caller>>,
     _open: Option<OpenEdgeGuard>,
+    /// Bytes that were inspected, and that the next reads return.
+    unread: Vec<u8>,
+    client_id_scan: Option<ClientIdScan>,
 }
 
 impl Tunnel {
@@ -26,12 +31,44 @@ impl Tunnel {
         caller: Option<Arc<Caller>>,
         open: Option<OpenEdgeGuard>,
     ) -> Box<Self> {
-        Box::new(Self { session, caller, _open: open })
+        Box::new(Self { session, caller, _open: open, unread: Vec::new(), client_id_scan: None })
     }
 
     /// Returns the authenticated caller, or `None` for an outbound tunnel.
     pub fn caller(&self) -> Option<&Arc<Caller>> {
         self.caller.as_ref()
+    }
+
+    pub(super) fn set_caller(&mut self, caller: Arc<Caller>) {
+        self._open = Some(caller.edge().track_connection());
+        self.caller = Some(caller);
+    }
+
+    pub(super) fn put_back(&mut self, bytes: &[u8]) {
+        self.unread = bytes.to_vec();
+    }
+
+    /// Makes the tunnel fail instead of returning a `sidecar-client-id` header.
+    pub(super) fn forbid_client_id_header(&mut self) {
+        self.client_id_scan = Some(ClientIdScan::default());
+    }
+
+    /// Waits for data or the end of the stream, and returns `true` if there is data.
+    pub(crate) async fn has_unread_data(&mut self) -> bool {
+        !self.unread.is_empty() || self.session.peek().await.is_ok_and(|unread| !unread.is_empty())
+    }
+
+    fn check_for_client_id(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.client_id_scan.as_mut().is_some_and(|scan| scan.finds_header(bytes))
+            && let Some(caller) = &self.caller
+        {
+            if LOG_THROTTLE.should_log() {
+                tracing::warn!(caller = %caller.account, "resetting a tunnel whose caller has set sidecar-client-id; remove the header");
+            }
+            caller.revoke();
+            self.authorized_session()?;
+        }
+        Ok(())
     }
 
     fn authorized_session(&mut self) -> io::Result<Pin<&mut TlsSession<AsyncTcpStream>>> {
@@ -51,7 +88,17 @@ impl AsyncRead for Tunnel {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let read = this.authorized_session()?.poll_read(context, buffer);
+        let start = buffer.filled().len();
+        let read = if this.unread.is_empty() {
+            this.authorized_session()?.poll_read(context, buffer)
+        } else {
+            this.authorized_session()?;
+            let (head, rest) = this.unread.split_at(this.unread.len().min(buffer.remaining()));
+            buffer.put_slice(head);
+            this.unread = rest.to_vec();
+            Poll::Ready(Ok(()))
+        };
+        this.check_for_client_id(&buffer.filled()[start..]).inspect_err(|_| buffer.set_filled(start))?;
         if let Some(caller) = this.caller.as_ref().filter(|_| read.is_pending()) {
             caller.wake_on_revocation(context.waker());
         }

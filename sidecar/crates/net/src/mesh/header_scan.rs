@@ -1,0 +1,24 @@
+//! Finds the identity header in HTTP/1 traffic that is relayed without being parsed.
+
+const HEADER_START: &[u8] = b"\nsidecar-client-id";
+
+/// A search that continues across reads. Like many servers, it ignores case and the kind of punctuation.
+#[derive(Debug, Default)]
+pub(super) struct ClientIdScan {
+    matched_len: usize,
+}
+
+impl ClientIdScan {
+    /// Returns `true` if `bytes` complete the header's name at the start of a line.
+    pub(super) fn finds_header(&mut self, bytes: &[u8]) -> bool {
+        bytes.iter().any(|byte| {
+            let byte = if byte.is_ascii_punctuation() { b'-' } else { byte.to_ascii_lowercase() };
+            self.matched_len = match byte {
+                b'\r' | b'\n' => 1,
+                _ if HEADER_START.get(self.matched_len) == Some(&byte) => self.matched_len + 1,
+                _ => 0,
+            };
+            self.matched_len == HEADER_START.len()
+        })
+    }
+}

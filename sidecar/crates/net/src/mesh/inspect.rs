@@ -1,0 +1,77 @@
+//! Finds HTTP in an inbound tunnel that its caller has labeled as opaque.
+//!
+//! Unlike [`detect`](super::detect), this has no timeout that a caller could wait out. An incomplete first line
+//! is passed on to the application, which cannot act on it as HTTP, so no other protocol is delayed.
+
+use std::io;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::{
+    Tunnel,
+    detect::{Detection, classify, is_settings_frame, peek},
+};
+use crate::Stream;
+
+/// The size of a TLS record, so that a first message is not split.
+const MAX_FIRST_LINE_LEN: usize = 16 * 1024;
+
+enum Content {
+    Http,
+    /// A request that some servers accept and the HTTP proxy does not, such as CONNECT or one with bare line
+    /// feeds.
+    UnsupportedHttp,
+    Opaque,
+}
+
+/// Waits until either side reveals the protocol. If it is HTTP, the tunnel is rewound to its start, and
+/// `application` must be dropped. Otherwise, both are ready to be relayed.
+pub async fn carries_http(tunnel: &mut Tunnel, application: &mut Stream) -> io::Result<bool> {
+    let mut received = Vec::with_capacity(MAX_FIRST_LINE_LEN);
+    let mut forwarded = 0;
+    let content = loop {
+        let server = application.as_tcp().ok_or(io::ErrorKind::Unsupported)?;
+        let count = tokio::select! {
+            biased;
+            count = tunnel.read_buf(&mut received) => count?,
+            is_http2 = peek(server, is_settings_frame) => {
+                break if is_http2? { Content::Http } else { Content::Opaque };
+            }
+        };
+        if let Some(content) = classify_first_line(&received) {
+            break content;
+        }
+        // After a failed write, the relay still delivers what the application has sent.
+        if count == 0 || application.write_all(&received[forwarded..]).await.is_err() {
+            break Content::Opaque;
+        }
+        forwarded = received.len();
+    };
+    if matches!(content, Content::UnsupportedHttp) {
+        tunnel.forbid_client_id_header();
+    }
+    let is_http = matches!(content, Content::Http);
+    tunnel.put_back(if is_http { &received } else { &received[forwarded..] });
+    Ok(is_http)
+}
+
+/// Returns `None` if more bytes are needed. Accepts request lines as leniently as RFC 9112 lets a server.
+fn classify_first_line(bytes: &[u8]) -> Option<Content> {
+    let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0b;
+    let text = &bytes[bytes.iter().take_while(|byte| is_space(byte)).count()..];
+    let line_end = text.iter().position(|byte| *byte == b'\n');
+    let mut words = text[..line_end.unwrap_or(text.len())].split(is_space).filter(|word| !word.is_empty());
+    let method = words.next().unwrap_or_default();
+    if !method.iter().all(u8::is_ascii_graphic) {
+        return Some(Content::Opaque);
+    }
+    if line_end.is_none() {
+        return (bytes.len() >= MAX_FIRST_LINE_LEN).then_some(Content::UnsupportedHttp);
+    }
+    let has_version = words.any(|word| word.get(..5).is_some_and(|name| name.eq_ignore_ascii_case(b"HTTP/")));
+    Some(match has_version {
+        true if method == b"PRI" || classify(bytes) == Detection::Http => Content::Http,
+        true => Content::UnsupportedHttp,
+        false => Content::Opaque,
+    })
+}
