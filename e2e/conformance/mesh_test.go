@@ -4,7 +4,9 @@ package mesh
 import (
 	"bytes"
 	"flag"
+	"fmt"
 	"io/fs"
+	"log"
 	"testing"
 	"testing/fstest"
 
@@ -18,6 +20,20 @@ const (
 )
 
 var patchPods = flag.Bool("patch-pods", false, "Make the pods listen only on their own IP, for capture: HostsFile")
+var printManifests = flag.Bool("print-manifests", false, "Print the resources that the suite creates, and exit")
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if !*printManifests {
+		m.Run()
+		return
+	}
+	manifests, err := fs.ReadFile(conformance.Manifests, upstream)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Print(string(manifests))
+}
 
 func TestMesh(t *testing.T) {
 	options := conformance.DefaultOptions(t)

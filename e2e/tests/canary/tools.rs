@@ -26,16 +26,15 @@ impl Flagger {
     pub(crate) async fn install_crds(cluster: &Cluster) -> Result<()> {
         let script = format!(
             "kubectl apply --server-side -k '{}'
-             kubectl apply --server-side -f '{}/crd.yaml'
+             kubectl apply --server-side -f e2e/flagger/crds.yaml
              kubectl wait --for=condition=Established --timeout=120s crd --all",
             tool_path_from_script("e2e/conformance/crds", &[])?.display(),
-            tool_path_from_script("e2e/flagger/build", &[])?.display(),
         );
         cluster.shell(&script).await?.require_success().map(drop)
     }
 
     pub(crate) async fn start(ns: &Namespace, metrics_url: &str) -> Result<Self> {
-        let program = tool_path_from_script("e2e/flagger/build", &[])?.join("flagger");
+        let program = tool_path_from_script("e2e/flagger/build", &[])?;
         let kubeconfig = ns.cluster.run_cluster_script(&["kubeconfig"]).await?;
         let log = log_path("flagger");
         let process = Process::start("KILL", &log, |command| {

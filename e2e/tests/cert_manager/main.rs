@@ -30,16 +30,14 @@ struct CertManager(Child);
 
 impl CertManager {
     async fn start(cluster: &Cluster) -> Result<Self> {
-        let dir =
+        let program =
             tokio::task::spawn_blocking(|| tool_path_from_script("e2e/cert-manager/build", &[])).await??;
-        let crds = format!(
-            "kubectl apply --server-side -f '{0}/crds' && kubectl wait --for=condition=Established --timeout=60s -f '{0}/crds'",
-            dir.display()
-        );
-        cluster.shell(&crds).await?.require_success()?;
+        let crds = "kubectl apply --server-side -f e2e/cert-manager/crds.yaml &&
+                    kubectl wait --for=condition=Established --timeout=60s -f e2e/cert-manager/crds.yaml";
+        cluster.shell(crds).await?.require_success()?;
         let kubeconfig = cluster.run_cluster_script(&["kubeconfig"]).await?;
         let log = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("cert-manager.log"))?;
-        let mut command = kill_on_parent_exit(&dir.join("cert-manager"));
+        let mut command = kill_on_parent_exit(&program);
         Ok(Self(command.env("KUBECONFIG", kubeconfig).stdout(log.try_clone()?).stderr(log).spawn()?))
     }
 }

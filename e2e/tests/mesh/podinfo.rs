@@ -1,4 +1,4 @@
-//! Meshes podinfo's `webapp` example, whose manifests are unchanged except for the image.
+//! Meshes a frontend and a backend that both run podinfo.
 
 use anyhow::{Result, ensure};
 use crds::policy::conditions;
@@ -30,14 +30,9 @@ async fn meshed_by_six_lines_and_one_label() -> Result<()> {
         ns.with_named_namespace("webapp", async |webapp| {
             webapp.kubectl(&["apply", "-f", "-"], POLICY).await?.require_success()?;
             webapp.wait_for_condition("mesh", conditions::READY, "True").await?;
-            let deploy = format!(
-                "kubectl label namespace webapp sidecar.io/inject=enabled
-                 for file in '{build}'/webapp/{{common,backend,frontend}}/*.yaml; do
-                   echo ---
-                   sed 's|image: .*|image: localhost/podinfo:test|' \"$file\"
-                 done | kubectl apply -f -"
-            );
-            webapp.cluster.shell(&deploy).await?.require_success()?;
+            let deploy = "kubectl label namespace webapp sidecar.io/inject=enabled
+                          kubectl apply -n webapp -f e2e/podinfo/webapp.yaml";
+            webapp.cluster.shell(deploy).await?.require_success()?;
             webapp.apply(&[pod("client", &["sleep"])]).await?;
             webapp.wait_for_rollout("backend").await?;
             webapp.wait_for_rollout("frontend").await?;

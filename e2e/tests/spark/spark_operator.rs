@@ -1,4 +1,4 @@
-//! Kubeflow's Spark operator, installed from its own Helm chart, and the SparkApplications that it runs.
+//! Kubeflow's Spark operator, installed from `e2e/spark/chart`, and the SparkApplications that it runs.
 
 use anyhow::{Context, Result, ensure};
 use e2e::Namespace;
@@ -10,8 +10,6 @@ use testkit::eventually;
 use crate::JOB_TIMEOUT;
 
 const EXAMPLE: &str = include_str!("../../../deploy/examples/spark-application.yaml");
-/// The name that the Spark operator's documentation uses. Webhooks are called in order of name, so its
-/// webhook runs after the sidecar's.
 const RELEASE: &str = "spark-operator";
 pub(crate) const ROLES: [&str; 2] = ["driver", "executor"];
 
@@ -21,17 +19,10 @@ pub(crate) async fn with_spark_operator(
     values: &[&str],
     body: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<()> {
-    let job_namespaces = format!("spark.jobNamespaces[0]={}", ns.name);
-    let common = [
-        "image.registry=docker.io,image.repository=library/spark,image.tag=test",
-        "controller.leaderElection.enable=false,webhook.leaderElection.enable=false",
-        // deploy/examples/spark.yaml has the driver's ServiceAccount and Role.
-        "spark.serviceAccount.create=false,spark.rbac.create=false",
-        &job_namespaces,
-    ];
-    let values = [&common, values].concat().join(",");
+    let job_namespace = format!("jobNamespace={}", ns.name);
+    let values = [&[job_namespace.as_str()], values].concat().join(",");
     let install = format!(
-        "helm upgrade --install {RELEASE} \"$(e2e/spark/build)/chart\" --namespace {RELEASE} --create-namespace \
+        "helm upgrade --install {RELEASE} e2e/spark/chart --namespace {RELEASE} --create-namespace \
          --wait --timeout 5m --set '{values}'"
     );
     ns.cluster.shell(&install).await?.require_success()?;

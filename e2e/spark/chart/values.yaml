@@ -1,0 +1,4 @@
+# The namespace whose SparkApplications are run.
+jobNamespace: default
+webhook:
+  enable: true
