@@ -29,6 +29,9 @@ use crate::{
     mesh::{Mesh, MeshState, WrittenListener},
 };
 
+/// Time allowed for the key-value store's last snapshot and replication, even if the drain timeout is used up.
+const MIN_KV_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// How long a replacement listener may wait for backend discovery while the old listener keeps serving. This
 /// is long enough for one DNS query per search domain to time out.
 const REPLACEMENT_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -245,7 +248,8 @@ impl ListenerManager {
         };
         let stop_store = async {
             drain(store_listeners, timeout / 2).await;
-            self.kv_service.shutdown(deadline.saturating_duration_since(Instant::now())).await;
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            self.kv_service.shutdown(remaining.max(MIN_KV_SHUTDOWN_TIMEOUT)).await;
         };
         tokio::join!(drain(proxy_listeners, timeout), stop_store);
         if time::timeout(timeout, self.draining.join_all()).await.is_err() {

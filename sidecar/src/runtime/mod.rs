@@ -62,8 +62,8 @@ use crate::{
 
 /// Time allowed for background tasks to exit after all connections have closed.
 const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time allowed at shutdown for pending cache writes to reach their stores.
-const CACHE_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed at shutdown for pending cache writes, access log lines and spans to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Capacity of the channel that carries configuration updates to the control loop. Sources wait when it is
 /// full.
 const CONFIG_QUEUE_CAPACITY: usize = 4;
@@ -207,7 +207,8 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
         AccessLogWriter::start(io::stdout(), &mut registry).map_err(RuntimeError::ThreadSpawn)?;
     // Do not give the span exporters the stop token, because canceling them would discard pending spans. They
     // exit on their own after sending their last span.
-    let exporters = SpanExporters::register(&mut registry, tls.clone(), dns.clone(), tasks.clone());
+    let span_exports = TaskTracker::new();
+    let exporters = SpanExporters::register(&mut registry, tls.clone(), dns.clone(), span_exports.clone());
     let caches = http::CacheRegistry::new(cache::CacheStoreMetrics::register(&mut registry));
     let acme_challenge = http::HttpChallenge::default();
     let shared_services = http::SharedServices {
@@ -300,24 +301,45 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     // If the application has already exited, there is no need to wait for it.
     let mode = if app_exited.is_cancelled() { ShutdownMode::Native } else { options.mode };
     tracing::info!(signal, ?mode, "stopping");
-    let drained = health.run_with_heartbeat(control.drain(mode));
+    let stopped = health.run_with_heartbeat(async {
+        control.drain(mode).await;
+        flush(&caches, &log_writer, &span_exports, FLUSH_TIMEOUT).await;
+    });
     tokio::select! {
-        () = drained => {
-            // Finish pending cache writes, so that the next sidecar can use them.
-            if time::timeout(CACHE_FLUSH_TIMEOUT, caches.flush()).await.is_err() {
-                tracing::debug!("timed out waiting for pending cache writes");
-            }
-            tracing::info!("stopped");
+        () = stopped => tracing::info!("stopped"),
+        signal = signals.next() => {
+            tracing::warn!(signal, "received a second signal; exiting immediately");
+            flush(&caches, &log_writer, &span_exports, TASK_SHUTDOWN_TIMEOUT).await;
         }
-        signal = signals.next() => tracing::warn!(signal, "received a second signal; exiting immediately"),
     }
-    log_writer.finish(TASK_SHUTDOWN_TIMEOUT).await;
     stop.cancel();
     tasks.close();
     if time::timeout(TASK_SHUTDOWN_TIMEOUT, tasks.wait()).await.is_err() {
         tracing::debug!(tasks = tasks.len(), "timed out waiting for background tasks to exit");
     }
     Ok(())
+}
+
+/// Finishes pending output after the last request. The background tasks must still be running, because they
+/// supply credentials and certificates.
+async fn flush(
+    caches: &http::CacheRegistry,
+    log_writer: &AccessLogWriter,
+    span_exports: &TaskTracker,
+    limit: Duration,
+) {
+    span_exports.close();
+    let (cached, exported, ()) = tokio::join!(
+        time::timeout(limit, caches.flush()),
+        time::timeout(limit, span_exports.wait()),
+        log_writer.finish(limit),
+    );
+    if cached.is_err() {
+        tracing::warn!("exiting before all cache writes have finished; check the cache's disk and store");
+    }
+    if exported.is_err() {
+        tracing::warn!("exiting before all spans were exported; check the collector");
+    }
 }
 
 /// Creates the identity manager. If the configuration is a mounted ConfigMap, the CA bundle is read from the

@@ -7,6 +7,7 @@ mod admin;
 mod app_probes;
 mod balance;
 mod config_file;
+mod exit_flush;
 mod help;
 mod kubernetes;
 mod kv_shutdown;

@@ -263,9 +263,12 @@ impl Cache {
         self.read_limits.has_capacity()
     }
 
-    /// Returns a future that resolves once all pending writes to the store have finished. Call it after the
-    /// last response has been stored.
+    /// Saves the record of recent reads, and returns a future that resolves once all pending writes to the
+    /// store have finished. Call it after the last response has been stored.
     pub fn flush(&self) -> impl Future<Output = ()> + use<> {
+        let recent_reads = Arc::clone(&self.recent_reads);
+        let store = Arc::clone(&self.store);
+        self.index_writer.spawn(async move { recent_reads.flush(&store).await });
         let write_tasks = self.write_tasks.clone();
         async move {
             write_tasks.close();

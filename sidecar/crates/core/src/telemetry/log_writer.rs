@@ -11,12 +11,17 @@ use std::{
 };
 
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 
 use super::tap::Tap;
 
 /// Maximum number of queued batches (4 MiB), enough for all threads and listeners to flush at the same time.
 const QUEUE_CAPACITY: usize = 64;
+/// How often shutdown checks for space in a full queue.
+const FULL_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 crds::metrics! {
     pub DROPPED: Counter = "sidecar_access_log_dropped_lines", &[],
@@ -77,9 +82,16 @@ impl AccessLogWriter {
     /// Stops the writer, waiting up to `limit` for the queued batches to be written.
     pub async fn finish(&self, limit: Duration) {
         let (done_tx, done_rx) = oneshot::channel();
-        if self.queue.try_send(WriterCommand::Shutdown(done_tx)).is_err()
-            || timeout(limit, done_rx).await.is_err()
-        {
+        let finished = async {
+            let mut command = WriterCommand::Shutdown(done_tx);
+            while let Err(TrySendError::Full(unsent)) = self.queue.try_send(command) {
+                command = unsent;
+                sleep(FULL_QUEUE_POLL_INTERVAL).await;
+            }
+            // This fails only if the writer has already stopped.
+            let _ = done_rx.await;
+        };
+        if timeout(limit, finished).await.is_err() {
             tracing::warn!("failed to flush the last access log lines: the output is not being read");
         }
     }
@@ -130,6 +142,23 @@ mod tests {
 
     fn batch(text: &str) -> LogBatch {
         LogBatch { bytes: text.as_bytes().to_vec(), line_count: 2 }
+    }
+
+    #[tokio::test]
+    async fn finish_waits_for_full_queue() {
+        let (permit_tx, permits) = channel();
+        let (written, read) = channel();
+        let writer =
+            AccessLogWriter::start(GatedOutput { permits, written }, &mut Registry::default()).unwrap();
+        // The writer thread holds one more batch than the queue.
+        for _ in 0..=QUEUE_CAPACITY {
+            writer.queue.send(WriterCommand::Batch(batch("line\n"))).unwrap();
+        }
+        let mut finished = std::pin::pin!(writer.finish(Duration::from_secs(60)));
+        assert!(timeout(Duration::ZERO, &mut finished).await.is_err());
+        (0..=QUEUE_CAPACITY).for_each(|_| permit_tx.send(()).unwrap());
+        finished.await;
+        assert_eq!(read.try_iter().count(), QUEUE_CAPACITY + 1);
     }
 
     #[tokio::test]

@@ -2,7 +2,8 @@
 //! cleanup task.
 //!
 //! Caches run on a dedicated thread, so that encrypting and decrypting bodies never delays health checks or
-//! configuration updates.
+//! configuration updates. Each has a task that finishes its pending writes, so that these do not depend on the
+//! lifetime of a listener.
 
 use std::{
     fmt, io,
@@ -12,24 +13,27 @@ use std::{
 };
 
 use crds::config;
-use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use sidecar_net::watched_file;
 use sidecar_s3_cache::{Cache, CacheStoreMetrics, DiskCache, DiskSettings};
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
 
 /// A cache that opens as soon as its encryption key files are valid. Opening is deferred because the Secret
 /// that holds the keys may be created after the pod.
 #[derive(Default)]
 pub(super) struct PendingCache {
-    cache: OnceLock<Arc<Cache>>,
+    cache: OnceLock<OpenTier<Cache>>,
     /// The most recent error from loading the key files.
     last_error: Mutex<String>,
 }
 
 impl PendingCache {
     pub(super) fn get(&self) -> Option<&Arc<Cache>> {
-        self.cache.get()
+        self.cache.get().map(|tier| &tier.cache)
     }
 
     /// Returns the cache's current problems, or the reason it is not open yet.
@@ -48,7 +52,12 @@ impl PendingCache {
 
     /// Tries to open the cache and returns `Break` on success. Logs an error only if it differs from the
     /// previous one.
-    fn try_open(&self, settings: &config::Cache, metrics: &CacheStoreMetrics) -> ControlFlow<()> {
+    fn try_open(
+        &self,
+        settings: &config::Cache,
+        metrics: &CacheStoreMetrics,
+        flushes: &FinalFlushes,
+    ) -> ControlFlow<()> {
         let bucket = settings.settings.bucket_name();
         let mut last_error = self.last_error.lock();
         match Cache::open(settings, metrics) {
@@ -56,7 +65,7 @@ impl PendingCache {
                 if !last_error.is_empty() {
                     tracing::info!(bucket, "cache keys loaded; caching is enabled");
                 }
-                self.cache.get_or_init(|| cache);
+                self.cache.get_or_init(|| flushes.register(cache, Cache::flush));
                 ControlFlow::Break(())
             }
             Err(error) => {
@@ -72,12 +81,46 @@ impl PendingCache {
 }
 
 /// A listener's disk tier, or the reason why it has none despite its settings.
-pub(super) type DiskTier = Result<Arc<DiskCache>, Arc<String>>;
+pub(super) type DiskTier = Result<Arc<OpenTier<DiskCache>>, Arc<String>>;
+
+/// A bucket or disk tier that is in use. Dropping it starts its final flush.
+pub(super) struct OpenTier<T> {
+    pub(super) cache: Arc<T>,
+    _in_use: DropGuard,
+}
+
+/// The tasks that flush each tier when it is no longer used, or at shutdown.
+#[derive(Clone, Default)]
+struct FinalFlushes {
+    shutdown: CancellationToken,
+    tasks: TaskTracker,
+}
+
+impl FinalFlushes {
+    /// Spawns a tier's task. Must be called on the cache runtime.
+    fn register<T, F>(&self, cache: Arc<T>, flush: fn(&T) -> F) -> OpenTier<T>
+    where
+        T: Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let closed = self.shutdown.child_token();
+        let tier = OpenTier { cache: Arc::clone(&cache), _in_use: closed.clone().drop_guard() };
+        self.tasks.spawn(async move {
+            closed.cancelled().await;
+            let flushed = flush(&cache);
+            // Stop the background tasks now, because a failing store can delay the flush for minutes.
+            drop(cache);
+            flushed.await;
+        });
+        tier
+    }
+}
 
 /// The registry of open caches. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct CacheRegistry {
     metrics: CacheStoreMetrics,
+    flushes: FinalFlushes,
     state: Arc<Mutex<RegistryState>>,
 }
 
@@ -87,13 +130,13 @@ struct RegistryState {
     runtime: Option<Runtime>,
     open_caches: Vec<(config::Cache, Weak<PendingCache>)>,
     /// Disk tiers by directory. They outlive reloads, because they hold the directory's lock and its index.
-    open_disks: Vec<(PathBuf, Weak<DiskCache>)>,
+    open_disks: Vec<(PathBuf, Weak<OpenTier<DiskCache>>)>,
     disk_problems: Vec<Weak<String>>,
 }
 
 impl CacheRegistry {
     pub fn new(metrics: CacheStoreMetrics) -> Self {
-        Self { metrics, state: Arc::default() }
+        Self { metrics, flushes: FinalFlushes::default(), state: Arc::default() }
     }
 
     /// Returns the problems of all caches in use, such as a failing store or missing keys.
@@ -102,20 +145,17 @@ impl CacheRegistry {
         let open =
             state.open_caches.iter().filter_map(|(settings, cache)| Some((settings, cache.upgrade()?)));
         let mut problems: Vec<_> = open.flat_map(|(settings, cache)| cache.problems(settings)).collect();
-        state.disks().for_each(|disk| problems.extend(disk.outage_messages()));
+        state.disks().for_each(|disk| problems.extend(disk.cache.outage_messages()));
         problems.extend(state.disk_problems.iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone));
         problems
     }
 
-    /// Waits for the pending writes of all caches. Call it after the last request has finished.
+    /// Waits for the pending writes of all caches, including those whose listeners are gone. Call it after the
+    /// last request has finished.
     pub async fn flush(&self) {
-        let caches: Vec<_> = {
-            let state = self.state.lock();
-            let open = state.open_caches.iter().filter_map(|(_, cache)| cache.upgrade());
-            open.filter_map(|cache| cache.get().map(|cache| cache.flush())).collect()
-        };
-        let disks: Vec<_> = self.state.lock().disks().map(|disk| disk.flush()).collect();
-        join(join_all(caches), join_all(disks)).await;
+        self.flushes.shutdown.cancel();
+        self.flushes.tasks.close();
+        self.flushes.tasks.wait().await;
     }
 
     /// Returns the disk tier of a listener, opening it if necessary, or `None` if it is disabled. Fails if its
@@ -137,13 +177,14 @@ impl CacheRegistry {
         };
         let existing = state.open_disks.iter().find(|(directory, _)| *directory == settings.directory);
         if let Some(disk) = existing.and_then(|(_, disk)| disk.upgrade()) {
-            disk.reconfigure(settings);
+            disk.cache.reconfigure(settings);
             return Ok(Some(Ok(disk)));
         }
         let directory = settings.directory.clone();
         let runtime = state.runtime()?;
         let _guard = runtime.enter();
-        let disk = DiskCache::open(settings, &self.metrics)?;
+        let disk =
+            Arc::new(self.flushes.register(DiskCache::open(settings, &self.metrics)?, DiskCache::flush));
         state.open_disks.push((directory, Arc::downgrade(&disk)));
         Ok(Some(Ok(disk)))
     }
@@ -162,13 +203,14 @@ impl CacheRegistry {
         let _guard = runtime.enter();
         let cache = Arc::new(PendingCache::default());
         open.push((settings.clone(), Arc::downgrade(&cache)));
-        if cache.try_open(settings, &self.metrics).is_continue() {
+        if cache.try_open(settings, &self.metrics, &self.flushes).is_continue() {
             let pending = Arc::downgrade(&cache);
             let settings = settings.clone();
             let metrics = self.metrics.clone();
+            let flushes = self.flushes.clone();
             // The task ends once the cache is open, its last listener is dropped or the runtime shuts down.
             runtime.spawn(watched_file::poll_until(move || match pending.upgrade() {
-                Some(cache) => cache.try_open(&settings, &metrics),
+                Some(cache) => cache.try_open(&settings, &metrics, &flushes),
                 None => ControlFlow::Break(()),
             }));
         }
@@ -185,7 +227,7 @@ impl RegistryState {
         Ok(runtime.handle().clone())
     }
 
-    fn disks(&self) -> impl Iterator<Item = Arc<DiskCache>> {
+    fn disks(&self) -> impl Iterator<Item = Arc<OpenTier<DiskCache>>> {
         self.open_disks.iter().filter_map(|(_, disk)| disk.upgrade())
     }
 }

@@ -208,7 +208,7 @@ impl HttpCacheLayer {
     }
 
     fn disk(&self) -> Option<&DiskCache> {
-        self.disk.as_ref()?.as_deref().ok()
+        self.disk.as_ref()?.as_ref().ok().map(|tier| &*tier.cache)
     }
 
     /// Returns the disk tier's copy of a version.

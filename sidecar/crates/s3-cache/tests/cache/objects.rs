@@ -230,3 +230,15 @@ async fn shutdown_completes_pending_fills() {
     drop(other);
     assert!(read_object(&fixture.cache, key(1)).await.unwrap().unwrap() == body);
 }
+
+#[tokio::test]
+async fn shutdown_saves_recent_reads() {
+    let fixture = CacheFixture::new().await;
+    fixture.store(key(1), b"", &test_data(10)).await;
+    // Only the reads of older objects are recorded.
+    fixture.s3.state().objects.values_mut().for_each(|object| object.modified_at -= 2 * 3600);
+    assert!(read_object(&fixture.cache, key(1)).await.unwrap().is_some());
+    with_step_timeout("pending writes to finish", fixture.cache.flush()).await;
+    let state = fixture.s3.state();
+    assert!(state.requests.iter().any(|(method, name)| method == "PUT" && name.contains("/touched/")));
+}
