@@ -243,6 +243,33 @@ def duckdb_sends_only_listings() -> None:
     assert forwarded == 1, forwarded
 
 
+def pyarrow_never_mixes_versions() -> None:
+    path = f"{BUCKET}/table.parquet"
+    direct, through = [
+        fs.S3FileSystem(endpoint_override=url, region=REGION, access_key=USER, secret_key=PASSWORD)
+        for url in [DIRECT, THROUGH]
+    ]
+
+    def write(version: int) -> None:
+        # Both versions have the same layout, so pyarrow cannot notice a mix.
+        table = pa.table({name: [version] * 200_000 for name in "abc"})
+        pq.write_table(table, path, filesystem=direct, compression="none", use_dictionary=False)
+
+    def read_versions(columns: str) -> set[int]:
+        with pq.ParquetFile(path, filesystem=through) as file:
+            return {file.read(columns=[name])[name][0].as_py() for name in columns}
+
+    write(1)
+    wait_until_cacheable()
+    assert read_versions("a") == {1}
+    write(2)
+    try:
+        raise AssertionError(f"read the versions {read_versions('ac')}")
+    except OSError as error:
+        assert "status 412" in str(error), error
+    assert read_versions("ac") == {2}
+
+
 def pods_share_one_download() -> None:
     """THROUGH lists the sidecars of several pods, and ADMIN belongs to the cache behind them."""
     body = pattern(24 * MIB)
@@ -332,6 +359,7 @@ CHECKS = [
     columns_of_many_files_come_from_the_store,
     duckdb_saves_origin_bytes,
     duckdb_sends_only_listings,
+    pyarrow_never_mixes_versions,
     pods_share_one_download,
 ]
 if not CHECK.endswith("_come_from_the_store"):

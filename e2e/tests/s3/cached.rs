@@ -67,6 +67,14 @@ fn duckdb_second_run_sends_only_listings() -> Result<()> {
 }
 
 #[test]
+fn pyarrow_never_mixes_versions() -> Result<()> {
+    let origin = OriginFixture::start_cached_on_disk("versions", "revalidateAfter: 1h")?;
+    origin.run_check("cached.py", "pyarrow_never_mixes_versions")?;
+    ensure!(origin.sidecar.log().contains("read the object again"), "{}", origin.sidecar.log());
+    Ok(())
+}
+
+#[test]
 fn four_pods_fetch_cold_object_once() -> Result<()> {
     let origin = OriginFixture::start_cached_on_disk("deployment", "")?;
     let pods = [(); 4].map(|()| origin.start_client_sidecar());

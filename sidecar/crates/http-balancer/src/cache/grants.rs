@@ -14,7 +14,8 @@ use std::{
 
 use quick_cache::{Weighter, sync::Cache as Map};
 use sha2::{Digest, Sha256};
-use sidecar_s3_cache::VersionId;
+use sidecar_core::balance::stable_hash;
+use sidecar_s3_cache::{CacheKey, VersionId};
 
 use super::{compose, control::CacheControl, key, vary::BackendsSalt};
 use crate::{
@@ -60,6 +61,8 @@ pub(super) struct Grants {
     epoch: AtomicU64,
     /// Keyed by the caller and whether the method is HEAD.
     grants: Map<(CallerId, bool), Arc<Grant>, GrantWeigher>,
+    /// A hash of the ETag that the origin last sent for each object, whether or not that version is cached.
+    latest_etags: Map<CacheKey, u64>,
 }
 
 /// A hash of a request's target and of the headers that identify its sender.
@@ -97,6 +100,7 @@ impl Grants {
         Self {
             epoch: AtomicU64::new(0),
             grants: Map::with_weighter(estimated_count, MAX_GRANT_MEMORY_BYTES, GrantWeigher),
+            latest_etags: Map::new(estimated_count),
         }
     }
 
@@ -183,6 +187,23 @@ impl Grants {
         }
     }
 
+    /// Records which version of an object the origin has, according to its response to a read.
+    pub(super) fn observe_version(&self, key: CacheKey, response: &ResponseHead) {
+        match (response.status, response.fields.get("etag")) {
+            (200 | 206 | 304, Some(etag)) => self.latest_etags.insert(key, stable_hash(etag)),
+            // A 412 or 416 may mean that the client relied on an outdated ETag or size.
+            (200 | 206 | 404 | 410 | 412 | 416, _) => _ = self.latest_etags.remove(&key),
+            _ => {}
+        }
+    }
+
+    /// Returns `true` if `head` describes the version that the origin was last seen to have.
+    pub(super) fn is_latest_version(&self, key: &CacheKey, head: &ResponseHead) -> bool {
+        self.latest_etags
+            .get(key)
+            .is_some_and(|latest| head.fields.get("etag").map(stable_hash) == Some(latest))
+    }
+
     /// Drops a caller's grants for an object.
     pub(super) fn revoke(&self, ticket: &GrantTicket) {
         for is_head in [false, true] {
@@ -208,7 +229,7 @@ fn allowed_lifetime(response: &ResponseHead) -> Option<Duration> {
 
 /// Cuts an AWS `Authorization` header off after the access key ID and its scope.
 /// Other schemes are returned whole.
-fn without_signature(value: &[u8]) -> &[u8] {
+pub(super) fn without_signature(value: &[u8]) -> &[u8] {
     let end = match value {
         _ if value.starts_with(b"AWS4-") => memchr::memmem::find(value, b"Credential=")
             .and_then(|start| Some(start + memchr::memchr(b',', &value[start..])?)),

@@ -22,6 +22,7 @@ mod latency;
 mod origin;
 mod path;
 mod public;
+mod range_readers;
 mod record;
 mod request;
 mod vary;
@@ -53,6 +54,7 @@ use self::{
     latency::LatencyTracker,
     origin::OriginIdentity,
     public::PublicPrefixes,
+    range_readers::RangeReaders,
     record::ObjectRecord,
     version::{StoragePolicy, VersionMetadata},
 };
@@ -96,10 +98,11 @@ pub(super) struct HttpCacheLayer {
     variants: Map<CacheKey, Arc<[CacheKey]>>,
     /// Serializes read-modify-write updates of `entries` and `variants`.
     update_lock: Mutex<()>,
-    /// When objects were last written through this listener. This and `grants` outlive a reload, because
-    /// requests in flight do.
+    /// When objects were last written through this listener. This and the next two fields outlive a reload,
+    /// because requests in flight do.
     recent_writes: Arc<Map<CacheKey, Instant>>,
     grants: Arc<Grants>,
+    range_readers: Arc<RangeReaders>,
     pending_misses: PendingMisses,
     latency: LatencyTracker,
     pub(super) counters: Arc<CacheCounters>,
@@ -158,6 +161,10 @@ impl HttpCacheLayer {
                 |previous| Arc::clone(&previous.recent_writes),
             ),
             grants: previous.map_or_else(|| Arc::new(Grants::new()), |previous| Arc::clone(&previous.grants)),
+            range_readers: previous.map_or_else(
+                || Arc::new(RangeReaders::new()),
+                |previous| Arc::clone(&previous.range_readers),
+            ),
             pending_misses: PendingMisses::new(),
             latency: LatencyTracker::default(),
             counters: previous.map(|previous| Arc::clone(&previous.counters)).unwrap_or_default(),

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use crds::config::RateLimit;
 use http::StatusCode;
 
-use super::{LocalReply, TEXT_CONTENT_TYPE};
+use super::{LocalReply, TEXT_CONTENT_TYPE, XML_CONTENT_TYPE};
 use crate::message::BadRequest;
 
 /// `Retry-After` value when there is no live backend. It is short, because backends change within seconds.
@@ -65,6 +65,11 @@ pub(crate) enum Rejection {
     WithBody { rejection: Box<Self>, content_type: &'static str, body: String },
     #[error("the response is not cached, and the request specifies only-if-cached")]
     NotCached,
+    #[error(
+        "the object was overwritten, and the cache has served parts of its previous version because of \
+         revalidateAfter; read the object again from the start"
+    )]
+    ObjectChanged,
 }
 
 /// The category of a rejection, as reported in the access log and in metrics.
@@ -125,6 +130,13 @@ impl RejectionCause {
 }
 
 impl Rejection {
+    /// Returns [`Self::ObjectChanged`] as an S3 error, whose message S3 clients display.
+    pub(crate) fn object_changed() -> Self {
+        let rejection = Box::new(Self::ObjectChanged);
+        let body = format!("<Error><Code>PreconditionFailed</Code><Message>{rejection}</Message></Error>\n");
+        Self::WithBody { rejection, content_type: XML_CONTENT_TYPE, body }
+    }
+
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::BadRequest(error) => error.status(),
@@ -135,6 +147,7 @@ impl Rejection {
             | Self::AuthUnavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::BackendsFailed { .. } => StatusCode::BAD_GATEWAY,
             Self::TimedOut { .. } | Self::NotCached => StatusCode::GATEWAY_TIMEOUT,
+            Self::ObjectChanged => StatusCode::PRECONDITION_FAILED,
             Self::BodyTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::RateLimited { .. } => StatusCode::TOO_MANY_REQUESTS,
             Self::NoRoute { .. } => StatusCode::NOT_FOUND,
@@ -157,7 +170,7 @@ impl Rejection {
             Self::Unauthorized { .. } => RejectionCause::Unauthorized,
             Self::Forbidden { .. } | Self::MeshDenied { .. } => RejectionCause::Forbidden,
             Self::KeysUnavailable => RejectionCause::KeysUnavailable,
-            Self::NotCached => RejectionCause::NotCached,
+            Self::NotCached | Self::ObjectChanged => RejectionCause::NotCached,
             Self::NoRoute { .. } => RejectionCause::NoRoute,
             Self::InvalidRoute { .. } => RejectionCause::InvalidRoute,
             Self::AuthUnavailable(_) => RejectionCause::AuthUnavailable,

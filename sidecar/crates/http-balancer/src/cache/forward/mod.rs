@@ -13,12 +13,12 @@ use std::{rc::Rc, sync::Arc, time::Instant};
 use sidecar_s3_cache::CacheKey;
 
 use super::{
-    CacheRequest, HttpCacheLayer, control::CacheControl, grants::GrantTicket, record::ObjectRecord,
-    vary::BackendsSalt,
+    CacheRequest, HttpCacheLayer, control::CacheControl, grants::GrantTicket, range_readers::ReaderId,
+    record::ObjectRecord, vary::BackendsSalt,
 };
 use crate::{
     downstream::Downstream,
-    message::{RequestHead, ResponseHead},
+    message::{Method, RequestHead, ResponseHead},
     reply::Rejection,
     stream::RequestUpload,
     upstream::{self, ForwardError, PinnedConnection, Upstream, UpstreamExchange, UpstreamRequest},
@@ -47,19 +47,24 @@ pub(crate) async fn forward(
         is_public: request.is_public,
         salt: cache.origin.salt(),
         ticket: None,
+        has_origin_responded: false,
         started_at: Instant::now(),
     };
     // The futures that contact the origin are large, and are boxed so that a hit does not pay for them.
     if request.is_write() {
         return Box::pin(forwarder.handle_write(request.action)).await;
     }
-    if let Some(exchange) = forwarder.serve_without_origin().await {
-        return Ok(exchange);
+    let exchange = match forwarder.serve_without_origin().await {
+        Some(exchange) => exchange,
+        None if forwarder.wants_only_cached() => return Err(ForwardError::Rejected(Rejection::NotCached)),
+        None => Box::pin(forwarder.fetch(request.action)).await?,
+    };
+    if cache.grant_lifetime().is_some() && !forwarder.admit_version() {
+        exchange.record_status(forwarder.response.status);
+        exchange.report_completion();
+        return Err(ForwardError::Rejected(Rejection::object_changed()));
     }
-    if forwarder.wants_only_cached() {
-        return Err(ForwardError::Rejected(Rejection::NotCached));
-    }
-    Box::pin(forwarder.fetch(request.action)).await
+    Ok(exchange)
 }
 
 struct CacheForwarder<'a> {
@@ -78,6 +83,7 @@ struct CacheForwarder<'a> {
     salt: BackendsSalt,
     /// Set if the request can use and receive a grant.
     ticket: Option<GrantTicket>,
+    has_origin_responded: bool,
     started_at: Instant,
 }
 
@@ -133,6 +139,14 @@ impl<'a> CacheForwarder<'a> {
         is_overtaken
     }
 
+    /// Returns `false` if the response would give the client parts of two versions.
+    fn admit_version(&self) -> bool {
+        let request = self.request();
+        let reader = ReaderId::new(self.key, self.client.context.original_client.get().address, request);
+        let written_at = self.cache.recent_writes.get(&self.primary_key);
+        self.cache.range_readers.admit(reader, request, self.response, self.has_origin_responded, written_at)
+    }
+
     async fn send_to_origin(&mut self) -> Result<UpstreamExchange, ForwardError> {
         self.send(self.upstream_request).await
     }
@@ -153,6 +167,10 @@ impl<'a> CacheForwarder<'a> {
         )
         .await?;
         self.cache.latency.record_origin_response(started_at.elapsed());
+        self.has_origin_responded = true;
+        if self.cache.grant_lifetime().is_some() && self.request().method != Method::Other {
+            self.cache.grants.observe_version(self.primary_key, self.response);
+        }
         if let Some(ticket) =
             self.ticket.as_ref().filter(|_| matches!(self.response.status, 401 | 403 | 404 | 410))
         {

@@ -176,7 +176,9 @@ impl CacheForwarder<'_> {
             return self.serve(pending, ServeReason::Granted { age, headers: &grant.response.fields }).await;
         }
         // Another request may have found a newer version.
-        if record.is_some_and(|record| !record.version.is_confirmed_by(&grant.response)) {
+        if !self.cache.grants.is_latest_version(&self.primary_key, &grant.response)
+            || record.is_some_and(|record| !record.version.is_confirmed_by(&grant.response))
+        {
             return None;
         }
         let parts = CachedResponseParts {

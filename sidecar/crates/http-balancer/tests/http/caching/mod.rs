@@ -6,6 +6,7 @@ mod disk_failures;
 mod grants;
 mod oracle;
 mod origin;
+mod overwrites;
 mod public;
 mod reset_origin;
 mod sharing;
