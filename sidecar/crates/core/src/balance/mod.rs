@@ -28,6 +28,7 @@ mod rules;
 mod set;
 mod shared;
 mod site_input;
+mod site_startup;
 mod subscribers;
 mod tier;
 mod tracked_backend;

@@ -80,6 +80,13 @@ pub enum Proximity {
     Remote,
 }
 
+impl BackendSet {
+    /// Returns `true` if some source has reported neither its backends nor an error.
+    pub(super) fn awaits_first_lookup(&self) -> bool {
+        !self.synced && self.unavailable_sources.len() < self.sources.len().max(1)
+    }
+}
+
 impl SourceHandle {
     pub fn new(host: Arc<str>) -> Self {
         Self { host, unreachable_report_count: watch::Sender::new(0) }

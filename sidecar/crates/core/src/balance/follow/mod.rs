@@ -25,6 +25,7 @@ use super::{
     picker::SiteSnapshot,
     set::UnreachableGuard,
     shared::SharedBalancerState,
+    site_startup::SiteStartup,
     tracked_backend::{BackendInit, BackendKey, CheckContext, TrackedBackend},
     watcher::{CheckObservers, HealthCheckCallback, HealthReport},
 };
@@ -88,8 +89,8 @@ impl<D: Default + Send + Sync + 'static> Balancer<D> {
         sites: Vec<SiteInput>,
         on_check: Option<HealthCheckCallback>,
     ) -> Self {
-        let (spec, specs) =
-            watch::channel(BalancerSpec { config, sites, discovery_deadline: Instant::now() });
+        let discovery_deadline = SiteInput::initial_discovery_deadline();
+        let (spec, specs) = watch::channel(BalancerSpec { config, sites, discovery_deadline });
         let (reports, queue) = mpsc::channel(REPORT_QUEUE_CAPACITY);
         let mut balancer_task = PickerUpdateTask {
             listener: listener.to_owned(),
@@ -103,6 +104,7 @@ impl<D: Default + Send + Sync + 'static> Balancer<D> {
             next_latency_decay: Instant::now(),
             had_live_backend: None,
             failover: FailoverTracker::default(),
+            site_startup: SiteStartup::default(),
             unreachable_source_guards: Vec::new(),
             picker: watch::Sender::new(Arc::new(BackendPicker::empty())),
             synced: watch::Sender::new(false),
@@ -155,6 +157,7 @@ struct PickerUpdateTask<D> {
     /// Whether the previous picker had a live backend, or `None` if that is not known yet.
     had_live_backend: Option<bool>,
     failover: FailoverTracker,
+    site_startup: SiteStartup,
     unreachable_source_guards: Vec<UnreachableGuard>,
     picker: watch::Sender<Arc<BackendPicker<D>>>,
     synced: watch::Sender<bool>,
@@ -228,11 +231,13 @@ impl<D: Default + Send + Sync + 'static> PickerUpdateTask<D> {
         }
     }
 
-    /// Returns when the next timer fires: an ejection expiry, a slow-start step or latency decay.
+    /// Returns when the next timer fires: an ejection expiry, a slow-start step, latency decay or the
+    /// timeout of a pending site.
     fn next_deadline(&self) -> Option<Instant> {
         let config = &self.spec.config;
         let backends = self.backends.values().filter_map(|tracked| tracked.next_deadline(config.slow_start));
-        backends.chain(config.uses_latency().then_some(self.next_latency_decay)).min()
+        let latency_decay = config.uses_latency().then_some(self.next_latency_decay);
+        backends.chain(latency_decay).chain(self.site_startup.next_deadline()).min()
     }
 
     /// Handles expired timers. Returns `true` if the picker must be rebuilt.
@@ -246,7 +251,7 @@ impl<D: Default + Send + Sync + 'static> PickerUpdateTask<D> {
         }
         let listener = &self.listener;
         let window = self.spec.config.slow_start;
-        let mut changed = false;
+        let mut changed = self.site_startup.next_deadline().is_some_and(|deadline| deadline <= now);
         for tracked in self.backends.values_mut() {
             changed |= tracked.process_timers(now, window, listener);
         }
@@ -277,8 +282,14 @@ impl<D: Default + Send + Sync + 'static> PickerUpdateTask<D> {
                 self.track_endpoint(key, endpoint, set.tunnels.as_ref(), is_last_site, is_existing_site, now)
             });
             let members = members.collect();
-            states.push(SiteSnapshot { name, backend_set: set, backend_snapshots: members });
+            states.push(SiteSnapshot {
+                name,
+                backend_set: set,
+                backend_snapshots: members,
+                is_pending: false,
+            });
         }
+        self.site_startup.update(&mut states, self.spec.discovery_deadline, now);
         self.backends.retain(|key, _| current.contains(key));
         if self.keys_by_id.len() > self.backends.len() {
             self.keys_by_id.retain(|_, key| current.contains(key));

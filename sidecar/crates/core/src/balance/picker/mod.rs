@@ -36,6 +36,10 @@ pub struct BackendPicker<D> {
     sites: Vec<SiteTiers>,
     /// Indices into `sites` of the sites that may serve any request, in failover order.
     failover_order: Vec<usize>,
+    /// The rest of the failover order if a pending site interrupts it. These sites keep their existing
+    /// connections, but get no new traffic.
+    sites_after_pending: Option<Vec<usize>>,
+    pending_sites: Vec<SiteId>,
     /// Whether requests go to the first site in `failover_order` unless a route names another.
     uses_failover: bool,
     /// The version of the listener's routes that matches this picker's sites.
@@ -102,6 +106,8 @@ pub(super) struct SiteSnapshot<D> {
     pub(super) backend_set: Arc<BackendSet>,
     /// One entry per endpoint of `set`, in the same order.
     pub(super) backend_snapshots: Vec<BackendSnapshot<D>>,
+    /// Whether traffic must wait for the site's discovery or first health checks.
+    pub(super) is_pending: bool,
 }
 
 impl<D> BackendPicker<D> {
@@ -111,6 +117,8 @@ impl<D> BackendPicker<D> {
             backends: Vec::new(),
             sites: Vec::new(),
             failover_order: Vec::new(),
+            sites_after_pending: None,
+            pending_sites: Vec::new(),
             uses_failover: true,
             route_generation: 0,
             unavailable_message: NOT_DISCOVERED_MESSAGE.to_owned(),
@@ -258,8 +266,8 @@ impl<D> BackendPicker<D> {
     pub fn allows_existing_connections(&self, backend: &Backend<D>) -> bool {
         let Some(index) = self.backends.iter().position(|other| other.id == backend.id) else { return false };
         let drained = backend.weight() == 0 && backend.health().is_usable() && !backend.is_ejected();
-        let mut in_rotation =
-            self.candidate_sites(None).flat_map(|site| &site.tiers).flat_map(Tier::backends);
+        let sites = self.failover_order.iter().chain(self.sites_after_pending.iter().flatten());
+        let mut in_rotation = sites.flat_map(|&site| &self.sites[site].tiers).flat_map(Tier::backends);
         drained || in_rotation.any(|other| other == index)
     }
 
@@ -318,9 +326,15 @@ impl<D> BackendPicker<D> {
         self.candidate_sites(hint.site).next().is_some()
     }
 
-    /// Returns `true` if the site has backends that can serve requests.
+    /// Returns `true` if the request's failover order ends at a site that is still being discovered or checked.
+    pub fn has_pending_site(&self, hint: &PickHint) -> bool {
+        hint.site.map_or(self.sites_after_pending.is_some(), |site| self.pending_sites.contains(&site))
+    }
+
+    /// Returns `true` if the site has backends that can serve requests, or is still pending.
     pub fn is_site_available(&self, site: SiteId) -> bool {
         self.sites.iter().any(|other| other.id == site && other.is_available)
+            || self.pending_sites.contains(&site)
     }
 
     /// Explains why no backend is available for the request that `hint` describes.
@@ -420,8 +434,14 @@ impl<D> BackendPicker<D> {
             };
             let is_failover_site = config.is_failover_site(&site.name);
             if !tiers.is_empty() {
-                picker.failover_order.extend(is_failover_site.then_some(picker.sites.len()));
+                let order = picker.sites_after_pending.as_mut().unwrap_or(&mut picker.failover_order);
+                order.extend(is_failover_site.then_some(picker.sites.len()));
                 picker.sites.push(site_tiers(tiers, local_permille, true));
+            } else if site.is_pending {
+                picker.pending_sites.push(id);
+                if is_failover_site && config.uses_failover {
+                    picker.sites_after_pending.get_or_insert_default();
+                }
             } else if config.has_site_routes {
                 // A route that names this site cannot fail over to another site. Give such routes the ejected
                 // or unhealthy backends as a last resort.
@@ -436,7 +456,7 @@ impl<D> BackendPicker<D> {
                 panicking = panic_tiers();
             }
         }
-        if picker.failover_order.is_empty() {
+        if picker.failover_order.is_empty() && picker.sites_after_pending.is_none() {
             // No healthy backend is left, so use backends that may still work. Prefer ejected backends. If
             // there are none and panic mode is enabled, use the last site's unhealthy backends.
             if let Some(last) = ejected.or_else(|| panicking.filter(|_| config.panic_mode)) {

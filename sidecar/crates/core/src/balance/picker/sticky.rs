@@ -105,6 +105,7 @@ mod tests {
             let endpoints = ports.iter().map(endpoint).collect();
             let set = BackendSet { endpoints, affinity_timeout: Some(TIMEOUT), ..BackendSet::default() };
             let site = SiteSnapshot {
+                is_pending: false,
                 name: "main".into(),
                 backend_set: Arc::new(set),
                 backend_snapshots: ports.iter().map(member).collect(),

@@ -90,7 +90,12 @@ fn site(name: &str, backends: &[BackendSpec]) -> SiteSnapshot<()> {
     };
     let members = backends.iter().zip(&endpoints).map(member).collect();
     let set = BackendSet { endpoints, synced: true, ..BackendSet::default() };
-    SiteSnapshot { name: name.into(), backend_set: Arc::new(set), backend_snapshots: members }
+    SiteSnapshot {
+        name: name.into(),
+        backend_set: Arc::new(set),
+        backend_snapshots: members,
+        is_pending: false,
+    }
 }
 
 /// Returns the balancer configuration of an HTTP listener with these extra YAML fields.
