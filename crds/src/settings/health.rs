@@ -51,7 +51,7 @@ pub struct HealthCheck {
     pub follow_redirects: bool,
 
     /// State of a backend before its first check. Up lets it receive requests, which avoids an outage at
-    /// startup. With Down, it gets none, and requests with no other backend wait up to 1s for the check.
+    /// startup. With Down, it gets none, and requests wait for the check instead of failing over.
     /// Defaults to `Up`.
     #[serde(skip_serializing_if = "is_default")]
     pub initial: InitialHealth,

@@ -21,7 +21,7 @@ pub const METHOD_PATTERN: &str = "^[A-Z][A-Z0-9_-]*$";
 pub struct RetrySettings {
     /// If true, a GET or HEAD is retried on another backend whenever `timeouts.firstByte` expires. Use it for
     /// servers that always respond quickly, such as object stores. If false, with the default firstByte of
-    /// 5s, a retry happens only if the backend failed a health check or served nothing while others did.
+    /// 5s, a retry happens only if the backend fails a probe while another backend passes one.
     pub slow: bool,
 
     #[serde(flatten)]

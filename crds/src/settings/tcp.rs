@@ -203,7 +203,7 @@ pub struct TcpSettings {
     pub keep_alive: TcpKeepAlive,
 
     /// Number of backends to try before disconnecting the client. Backends that refuse the connection or are
-    /// unroutable do not count.
+    /// unroutable do not count. With several sites, the limit applies only to the last healthy one.
     #[serde(skip_serializing_if = "is_default_tries")]
     #[schemars(!skip_serializing_if, range(min = 1, max = 100))]
     pub connect_tries: NonZeroU32,

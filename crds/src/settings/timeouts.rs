@@ -19,7 +19,7 @@ pub struct HttpTimeouts {
     pub connect: Duration,
 
     /// Time to wait for the response to a GET or HEAD before it may be retried on another backend. With the
-    /// default of 5s, it is retried only if the backend seems unhealthy, so that slow queries do not run
+    /// default of 5s, it is retried only if the backend fails a probe, so that slow queries do not run
     /// twice. See `retries.slow`.
     pub first_byte: Duration,
 

@@ -8,6 +8,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use serde_json::{Value, json};
@@ -110,4 +111,38 @@ fn traffic_follows_first_healthy_site() {
         format!("sidecar_tcp_backend_up{{listener=\"db\",backend=\"{}\",site=\"standby\"}} 1", standby.tcp);
     assert!(metrics.contains(&backend), "{metrics}");
     assert_eq!(sidecar.metric("sidecar_udp_failovers_total"), 2.0);
+}
+
+/// Starts a server that reports itself as a Redis master after `delay`, and replies to `?` with its name.
+fn redis_master(name: u8, delay: Duration) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let mut request = [0; 1024];
+            while let Ok(length @ 1..) = stream.read(&mut request) {
+                let _ = match &request[..length] {
+                    b"?" => stream.write_all(&[name]),
+                    command if command.ends_with(b"PING\r\n") => stream.write_all(b"+PONG\r\n"),
+                    _ => {
+                        thread::sleep(delay);
+                        stream.write_all(b"*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n")
+                    }
+                };
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn connection_waits_for_role_check_of_first_site() {
+    let main = redis_master(b'a', Duration::from_secs(3));
+    let standby = redis_master(b'b', Duration::ZERO);
+    let sites = json!([{"name": "main", "backends": [{"addresses": [main]}]}, {"name": "standby", "backends": [{"addresses": [standby]}]}]);
+    let health = json!({"interval": "1h", "timeout": "20s", "redis": {"role": "Master"}});
+    let sidecar = Sidecar::with_config(|port| {
+        json!({"tcp": [{"name": "db", "port": port, "sites": sites, "health": health}]}).to_string()
+    });
+    assert_eq!(ask_over_tcp(sidecar.address.port()), b'a');
 }

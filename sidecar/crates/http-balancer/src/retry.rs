@@ -4,13 +4,17 @@
 use std::time::Duration;
 
 use crds::config;
+use sidecar_core::balance::AttemptRules;
 
-use super::message::{GrpcStatus, RequestHead};
+use super::message::{GrpcStatus, Method, RequestHead};
 
 const DEFAULT_ATTEMPTS: usize = 2;
 
 /// The backoff grows to this multiple of its configured value.
 const MAX_BACKOFF_FACTOR: u32 = 10;
+
+/// A gRPC server's request for a longer delay than this is left to the client.
+const MAX_PUSHBACK: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct RetryPolicy(config::RetryPolicy);
@@ -30,14 +34,16 @@ impl RetryPolicy {
     }
 
     /// Returns the maximum number of retries after the first attempt.
-    pub(super) fn max_retries(&self) -> usize {
+    fn max_retries(&self) -> usize {
         self.0.attempts.map_or(DEFAULT_ATTEMPTS, |attempts| attempts as usize)
     }
 
-    /// Returns `true` if a retry may go to a backend that has already failed the request, when there is no
-    /// other.
-    pub(super) fn allows_retry_on_same_backend(&self) -> bool {
-        self.0 != config::RetryPolicy::default()
+    /// Returns the limits on a request's attempts. Only a configured policy retries on a backend that has
+    /// already failed the request.
+    pub(super) fn attempt_rules(&self, request: &RequestHead, at_most_once: bool) -> AttemptRules {
+        let is_read = matches!(request.method, Method::Get | Method::Head | Method::Options);
+        let max_retries = if at_most_once { 0 } else { self.max_retries() };
+        AttemptRules::for_request(is_read, max_retries, self.0 != config::RetryPolicy::default())
     }
 
     /// Returns `true` if the request may be retried after a broken connection, a timeout or a retryable HTTP
@@ -80,6 +86,13 @@ impl RetryPolicy {
         let factor = 2u32.saturating_pow(retry.saturating_sub(1) as u32);
         Some(base.saturating_mul(factor).mul_f64(1.0 + jitter / 2.0).min(base * MAX_BACKOFF_FACTOR))
     }
+}
+
+/// Parses `grpc-retry-pushback-ms`. Returns `None` if the call must not be retried, which a negative or invalid
+/// value means (gRFC A6).
+pub(super) fn parse_pushback(value: &[u8]) -> Option<Duration> {
+    let millis = str::from_utf8(value).ok()?.parse().ok()?;
+    Some(Duration::from_millis(millis)).filter(|delay| *delay <= MAX_PUSHBACK)
 }
 
 #[cfg(test)]

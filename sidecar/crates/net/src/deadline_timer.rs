@@ -37,10 +37,6 @@ impl DeadlineTimer {
         self.set(Instant::now() + timeout);
     }
 
-    pub fn deadline(&self) -> std::time::Instant {
-        self.deadline.into_std()
-    }
-
     /// Returns `Ready` once the deadline has passed.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let is_registered = self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker()));

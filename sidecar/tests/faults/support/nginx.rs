@@ -107,6 +107,11 @@ impl Nginx {
         wait_until("nginx", || std::net::TcpStream::connect(address).is_ok()).await;
     }
 
+    pub(crate) fn signal(&self, name: &str) {
+        let pid = self.process.as_ref().unwrap().id();
+        testkit::run("sh", &["-c", &format!("kill -{name} {pid}")]).unwrap();
+    }
+
     /// Kills the process without a graceful shutdown, which resets in-flight connections.
     pub(crate) fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {

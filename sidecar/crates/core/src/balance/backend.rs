@@ -26,7 +26,7 @@ use super::{
     downtime::Downtime,
     outcome::{AttemptOutcome, FailureStreak, LatencyEstimate},
     shared::SharedBalancerState,
-    subscribers::{self, HealthCheckTarget},
+    subscribers::{self, CheckResult, HealthCheckTarget},
 };
 
 static NEXT_BACKEND_ID: AtomicU64 = AtomicU64::new(1);
@@ -70,6 +70,8 @@ pub struct Backend<D> {
     recent_connect_failure: AtomicBool,
     /// Set if the last health check found the server at its connection limit.
     server_at_connection_limit: AtomicBool,
+    /// Set while the backend does not answer the probes that a late response has triggered.
+    hung: AtomicBool,
     health: AtomicU8,
     downtime: Downtime,
     /// Triggers an immediate health check. Empty if the backend has never had a check.
@@ -126,6 +128,7 @@ impl<D: Default> Backend<D> {
             connection_slot_waiters: AtomicUsize::new(0),
             recent_connect_failure: AtomicBool::new(false),
             server_at_connection_limit: AtomicBool::new(false),
+            hung: AtomicBool::new(false),
             health: AtomicU8::new(HealthStatus::Unknown.to_u8()),
             downtime: Downtime::new(Instant::now()),
             check_trigger: ArcSwapOption::empty(),
@@ -259,36 +262,46 @@ impl<D> Backend<D> {
     }
 
     /// Triggers an immediate health check. Pass the returned sequence number to
-    /// [`check_passed_since`](Self::check_passed_since) to get the result.
+    /// [`check_result_since`](Self::check_result_since) to get the result.
     pub fn trigger_check_and_get_sequence(&self) -> u64 {
         let sequence = subscribers::last_check_sequence();
         self.trigger_check();
         sequence
     }
 
-    /// Returns whether the latest health check passed, or `None` until a check that started after `sequence`
+    /// Returns the result of the latest health check, or `None` until a check that started after `sequence`
     /// has finished.
-    pub fn check_passed_since(&self, sequence: u64) -> Option<bool> {
-        self.last_check.passed_since_sequence(sequence)
+    pub fn check_result_since(&self, sequence: u64) -> Option<CheckResult> {
+        self.last_check.since(sequence)
     }
 
     /// Returns `true` if the latest health check failed, even if too few have failed to mark the backend as down.
     pub fn failed_last_check(&self) -> bool {
-        self.check_passed_since(0) == Some(false)
+        matches!(self.check_result_since(0), Some(CheckResult::Refused | CheckResult::Failed))
     }
 
-    /// Returns `true` if health checks require a response, not just an accepted connection.
-    pub fn checks_require_response(&self) -> bool {
-        self.shared.checks_require_response()
+    pub fn checks_enabled(&self) -> bool {
+        self.shared.checks_enabled()
     }
 
     pub fn has_recent_connect_failure(&self) -> bool {
         self.recent_connect_failure.load(Ordering::Relaxed)
     }
 
-    /// Returns `true` if the backend should be picked only when no other is available.
+    pub fn is_hung(&self) -> bool {
+        self.hung.load(Ordering::Relaxed)
+    }
+
+    /// Returns the previous value.
+    pub fn set_hung(&self, is_hung: bool) -> bool {
+        self.hung.swap(is_hung, Ordering::Relaxed)
+    }
+
+    /// Returns `true` if the backend should be picked only when its site has no other.
     pub fn is_last_resort(&self) -> bool {
-        self.has_recent_connect_failure() || self.server_at_connection_limit.load(Ordering::Relaxed)
+        self.has_recent_connect_failure()
+            || self.server_at_connection_limit.load(Ordering::Relaxed)
+            || self.is_hung()
     }
 
     pub fn health(&self) -> HealthStatus {
@@ -380,26 +393,27 @@ impl<D: Send + Sync> HealthCheckTarget for Backend<D> {
         self.recent_connect_failure.store(false, Ordering::Relaxed);
     }
 
-    fn record_check(&self, sequence: u64, passed: bool, full: bool) {
-        self.last_check.record(sequence, passed);
-        self.server_at_connection_limit.store(full, Ordering::Relaxed);
+    fn record_check(&self, sequence: u64, result: CheckResult) {
+        self.last_check.record(sequence, result);
+        self.server_at_connection_limit.store(result == CheckResult::ServerFull, Ordering::Relaxed);
     }
 }
 
-/// The result of the last finished health check: its sequence number in the upper bits, and whether it passed
-/// in the lowest bit.
+/// The result of the last finished health check: its sequence number in the upper bits, and the result in
+/// the lowest two.
 #[derive(Debug, Default)]
 struct LastCheckResult(AtomicU64);
 
 impl LastCheckResult {
-    fn record(&self, sequence: u64, passed: bool) {
-        self.0.store(sequence << 1 | u64::from(passed), Ordering::Relaxed);
+    fn record(&self, sequence: u64, result: CheckResult) {
+        self.0.store(sequence << 2 | result as u64, Ordering::Relaxed);
     }
 
-    /// Returns whether the last check passed, if it started after `sequence`.
-    fn passed_since_sequence(&self, sequence: u64) -> Option<bool> {
+    /// Returns the result of the last check, if it started after `sequence`.
+    fn since(&self, sequence: u64) -> Option<CheckResult> {
+        use CheckResult::{Failed, Passed, Refused, ServerFull};
         let last = self.0.load(Ordering::Relaxed);
-        (last >> 1 > sequence).then_some(last & 1 == 1)
+        (last >> 2 > sequence).then_some([Passed, ServerFull, Refused, Failed][last as usize & 3])
     }
 }
 

@@ -294,7 +294,7 @@ mod tests {
         let sequence = backend.trigger_check_and_get_sequence();
         serve_check().await;
         let checked = async {
-            while wait_until_up(&first).await.check_passed_since(sequence).is_none() {
+            while wait_until_up(&first).await.check_result_since(sequence).is_none() {
                 tokio::task::yield_now().await;
             }
         };

@@ -6,6 +6,7 @@
 //! takes no locks and does not allocate.
 
 mod affinity;
+mod attempt_log;
 mod backend;
 mod backend_list;
 mod budget;
@@ -35,6 +36,7 @@ mod tracked_backend;
 mod watcher;
 mod zone;
 
+pub use attempt_log::{AttemptFailure, AttemptLog};
 pub use backend::{Backend, InFlightGuard, OpenConnectionGuard, PendingConnectionGuard};
 pub use backend_list::{BackendInfo, BackendList, BackendStatus};
 pub use budget::RetryBudget;
@@ -44,10 +46,11 @@ pub use hash::stable_hash;
 pub use health::HealthStatus;
 pub use listener_status::ListenerStatus;
 pub use outcome::AttemptOutcome;
-pub use picker::{BackendPicker, PickHint, PickResult, SiteId};
+pub use picker::{AttemptRules, BackendPicker, NextAttempt, PickHint, PickResult, SiteId};
 pub use recovery::RecoveryWaiters;
 pub use rules::BalancerConfig;
 pub use set::{BackendSet, Endpoint, Proximity, SourceHandle, UnavailableSource};
 pub use shared::IdleConnectionSignals;
 pub use site_input::SiteInput;
+pub use subscribers::CheckResult;
 pub use watcher::{HealthCheckCallback, HealthCheckEvent};

@@ -1,10 +1,10 @@
-//! Lets a worker's clients wait briefly for a backend to recover when none is live.
+//! Lets a worker's clients wait briefly for a backend to recover when none is live, or for a pending site.
 
 use std::{cell::Cell, time::Duration};
 
 use tokio::{sync::Notify, time::timeout};
 
-use super::BackendPicker;
+use super::{BackendPicker, site_startup::PENDING_SITE_TIMEOUT};
 
 /// Maximum time that a client waits for a live backend.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -14,7 +14,7 @@ const MAX_WAITERS: usize = 256;
 
 #[derive(Default)]
 pub struct RecoveryWaiters {
-    backend_recovered: Notify,
+    picker_changed: Notify,
     waiter_count: Cell<usize>,
 }
 
@@ -22,9 +22,15 @@ pub struct RecoveryWaiters {
 struct WaiterGuard<'a>(&'a Cell<usize>);
 
 impl RecoveryWaiters {
-    /// Wakes all waiters because a backend has become live.
+    /// Wakes all waiters because the worker has a new picker.
     pub fn notify(&self) {
-        self.backend_recovered.notify_waiters();
+        self.picker_changed.notify_waiters();
+    }
+
+    /// Waits for the next picker while a site is pending. Returns `false` on timeout. Only the listener's
+    /// connection limit bounds these waiters, because there is no outage.
+    pub async fn wait_for_pending_site(&self) -> bool {
+        timeout(PENDING_SITE_TIMEOUT + RECOVERY_TIMEOUT, self.picker_changed.notified()).await.is_ok()
     }
 
     /// Triggers health checks and waits until `is_live` returns `true`. Returns `false` on timeout, or
@@ -34,12 +40,12 @@ impl RecoveryWaiters {
             return false;
         }
         let _waiting = WaiterGuard::new(&self.waiter_count);
-        let mut changed = self.backend_recovered.notified();
+        let mut changed = self.picker_changed.notified();
         picker.trigger_checks();
         let until_live = async {
             loop {
                 changed.await;
-                changed = self.backend_recovered.notified();
+                changed = self.picker_changed.notified();
                 if is_live() {
                     return;
                 }

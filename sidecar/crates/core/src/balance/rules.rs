@@ -14,7 +14,6 @@ use super::{
     ejection::EjectionConfig,
     method::LbAlgorithm,
 };
-use crate::probe::Probe;
 
 /// All settings that determine which backend gets a request, apart from the backends themselves.
 #[derive(Debug, Clone, PartialEq)]
@@ -67,14 +66,6 @@ impl BalancerConfig {
     /// Returns the health check for a site's backends, or `None` if checks are disabled.
     pub(super) fn health_check(&self, is_last_site: bool) -> Option<&Arc<HealthCheckConfig>> {
         self.health_checks.as_ref().map(|checks| &checks[usize::from(is_last_site)])
-    }
-
-    /// Returns `true` if accepting a connection is not enough to pass a health check.
-    pub(super) fn checks_require_response(&self) -> bool {
-        let require_response = |checks: &[Arc<HealthCheckConfig>; 2]| {
-            checks.iter().all(|check_config| check_config.probe != Probe::Tcp)
-        };
-        self.health_checks.as_ref().is_some_and(require_response)
     }
 
     /// Returns the `Host` to send to a site's backends, if one is configured.

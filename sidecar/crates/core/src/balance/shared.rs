@@ -26,8 +26,6 @@ pub(super) struct SharedBalancerState {
     /// Consecutive failures that trigger outlier detection, or 0 if it is disabled.
     failure_threshold: AtomicU32,
     checks_enabled: AtomicBool,
-    /// Whether passing a health check requires a response, not just a connection.
-    checks_require_response: AtomicBool,
     /// Whether the algorithm needs latency samples.
     uses_latency: AtomicBool,
     max_connections: AtomicUsize,
@@ -56,7 +54,6 @@ impl Default for SharedBalancerState {
             failover_count: AtomicU64::new(0),
             failure_threshold: AtomicU32::new(0),
             checks_enabled: AtomicBool::new(true),
-            checks_require_response: AtomicBool::new(false),
             uses_latency: AtomicBool::new(false),
             max_connections: AtomicUsize::new(usize::MAX),
             max_pending_connections: AtomicUsize::new(usize::MAX),
@@ -70,7 +67,6 @@ impl SharedBalancerState {
     pub(super) fn apply_config(&self, config: &BalancerConfig) {
         self.failure_threshold.store(config.ejection.consecutive_errors, Ordering::Relaxed);
         self.checks_enabled.store(config.health_check(false).is_some(), Ordering::Relaxed);
-        self.checks_require_response.store(config.checks_require_response(), Ordering::Relaxed);
         self.uses_latency.store(config.uses_latency(), Ordering::Relaxed);
         self.max_connections.store(config.limits.max_connections, Ordering::Relaxed);
         self.max_pending_connections.store(config.limits.max_pending_connections, Ordering::Relaxed);
@@ -87,10 +83,6 @@ impl SharedBalancerState {
 
     pub(super) fn checks_enabled(&self) -> bool {
         self.checks_enabled.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn checks_require_response(&self) -> bool {
-        self.checks_require_response.load(Ordering::Relaxed)
     }
 
     pub(super) fn uses_latency(&self) -> bool {

@@ -20,6 +20,30 @@ use crate::probe::{HttpProbe, ProbeError};
 /// The sequence number of the most recently started health check in this process.
 static CHECK_SEQUENCE: AtomicU64 = AtomicU64::new(0);
 
+/// The result of one health check, before any threshold is applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CheckResult {
+    Passed = 0,
+    /// The server is alive, but at its connection limit.
+    ServerFull = 1,
+    /// The port is closed. The server may still be finishing its requests.
+    Refused = 2,
+    Failed = 3,
+}
+
+impl CheckResult {
+    pub(super) fn from_outcome(outcome: &Result<(), ProbeError>) -> Self {
+        match outcome {
+            Ok(()) => Self::Passed,
+            Err(error) if error.is_server_full() => Self::ServerFull,
+            Err(ProbeError::Refused | ProbeError::CheckPortRefused | ProbeError::SocketNotFound) => {
+                Self::Refused
+            }
+            Err(_) => Self::Failed,
+        }
+    }
+}
+
 /// A health check's view of a backend, independent of its protocol-specific metrics.
 pub(super) trait HealthCheckTarget: Send + Sync {
     fn id(&self) -> u64;
@@ -32,8 +56,7 @@ pub(super) trait HealthCheckTarget: Send + Sync {
     /// Clears the backend's recent connect failure after a check has reached the server.
     fn clear_connect_failure(&self);
 
-    /// Records a finished check. `server_full` means that the server was at its connection limit.
-    fn record_check(&self, sequence: u64, passed: bool, server_full: bool);
+    fn record_check(&self, sequence: u64, result: CheckResult);
 }
 
 pub(super) struct CheckSubscriber {
@@ -86,8 +109,8 @@ impl CheckSubscribers {
         CHECK_SEQUENCE.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    pub(super) fn finish_check(&self, sequence: u64, passed: bool, server_full: bool) {
-        self.for_each_subscriber(|subscriber| subscriber.backend.record_check(sequence, passed, server_full));
+    pub(super) fn finish_check(&self, sequence: u64, result: CheckResult) {
+        self.for_each_subscriber(|subscriber| subscriber.backend.record_check(sequence, result));
     }
 
     pub(super) fn any_backend_has_connect_failure(&self) -> bool {

@@ -125,11 +125,11 @@ pub(crate) struct Attempt<'a> {
 
 impl Attempt<'_> {
     /// Sends the buffered request head and the body, and waits for the response head.
-    /// \n`on_slow` decides what to do when the response is late. Its arguments are the expired deadline and
-    /// whether the body can be replayed.
+    ///
+    /// `on_slow` decides what to do when the response is late. It is told whether the body can be replayed.
     pub(crate) async fn run(
         mut self,
-        mut on_slow: impl FnMut(Instant, bool) -> SlowResponseAction,
+        mut on_slow: impl FnMut(&Downstream, bool) -> SlowResponseAction,
     ) -> Result<(), AttemptError> {
         self.upload.start_attempt(self.backend);
         let written_before = self.backend.bytes_written();
@@ -198,36 +198,33 @@ impl Attempt<'_> {
                         phase = AttemptPhase::AwaitingFirstByte;
                         self.client.deadlines.set_timer(first_byte);
                     }
-                    AttemptPhase::AwaitingFirstByte => {
-                        match on_slow(self.client.deadlines.timer.deadline(), self.upload.can_replay()) {
-                            SlowResponseAction::Retry => {
-                                return Poll::Ready(Err(AttemptError::AbandonedForRetry(
-                                    self.client.deadlines.timeouts.first_byte_timeout(),
-                                )));
-                            }
-                            SlowResponseAction::RecheckAfter(delay) => {
-                                if overdue_since.get_or_insert_with(Instant::now).elapsed() >= idle
-                                    && !self.client.is_exempt_from_idle_timeout(Some(self.backend))
-                                {
-                                    return Poll::Ready(Err(
-                                        self.timeout_error(self.client.deadlines.timeouts.idle_timeout())
-                                    ));
-                                }
-                                self.client.deadlines.set_timer(delay.min(idle));
-                            }
-                            SlowResponseAction::TimedOut => {
-                                return Poll::Ready(Err(
-                                    self.timeout_error(self.client.deadlines.timeouts.first_byte_timeout())
-                                ));
-                            }
-                            SlowResponseAction::KeepWaiting => {
-                                phase = AttemptPhase::LateResponse(ProgressTracker::new(
-                                    self.upload.bytes_sent(),
-                                ));
-                                self.client.deadlines.set_timer(idle);
-                            }
+                    AttemptPhase::AwaitingFirstByte => match on_slow(self.client, self.upload.can_replay()) {
+                        SlowResponseAction::Retry => {
+                            return Poll::Ready(Err(AttemptError::AbandonedForRetry(
+                                self.client.deadlines.timeouts.first_byte_timeout(),
+                            )));
                         }
-                    }
+                        SlowResponseAction::RecheckAfter(delay) => {
+                            if overdue_since.get_or_insert_with(Instant::now).elapsed() >= idle
+                                && !self.client.is_exempt_from_idle_timeout(Some(self.backend))
+                            {
+                                return Poll::Ready(Err(
+                                    self.timeout_error(self.client.deadlines.timeouts.idle_timeout())
+                                ));
+                            }
+                            self.client.deadlines.set_timer(delay.min(idle));
+                        }
+                        SlowResponseAction::TimedOut => {
+                            return Poll::Ready(Err(
+                                self.timeout_error(self.client.deadlines.timeouts.first_byte_timeout())
+                            ));
+                        }
+                        SlowResponseAction::KeepWaiting => {
+                            phase =
+                                AttemptPhase::LateResponse(ProgressTracker::new(self.upload.bytes_sent()));
+                            self.client.deadlines.set_timer(idle);
+                        }
+                    },
                     AttemptPhase::LateResponse(ref mut progress) => {
                         if !progress.check_progress(self.upload.bytes_sent(), || self.backend.unacked_bytes())
                             && !self.client.is_exempt_from_idle_timeout(Some(self.backend))

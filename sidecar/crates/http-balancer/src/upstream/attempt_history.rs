@@ -1,24 +1,21 @@
-//! Records which backends have failed a request and how, and limits further attempts.
+//! Records how the attempts of a request have failed: for the choice of the next attempt, for the backends'
+//! health, and for the error response.
 
 use std::{
     fmt::{Display, Write as _},
     io,
     rc::{Rc, Weak},
-    sync::{Arc, atomic::Ordering},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
-use sidecar_core::balance::{AttemptOutcome, Backend};
+use sidecar_core::balance::{AttemptFailure, AttemptLog, AttemptOutcome};
 
-use super::{failed_connects::FailedConnects, pool::ConnectionPool};
+use super::pool::ConnectionPool;
 use crate::{
-    metrics::BackendCounters,
     settings::ExpiredTimeout,
     stream::{BufferedStream, UnprocessedRequest, http2::Http2ClientConnection},
 };
-
-/// Maximum number of retries for a request that backends report as unprocessed.
-const MAX_UNPROCESSED_RETRIES: usize = 3;
 
 /// Maximum number of retries after a GOAWAY on a connection that accepted earlier requests. The limit is high
 /// because servers that cap the requests per connection send GOAWAY routinely.
@@ -38,67 +35,32 @@ pub(crate) struct AttemptHistory {
 /// The backends and connections that have failed a request or are excluded from it.
 #[derive(Default)]
 struct FailureLog {
-    excluded_backend_ids: Vec<u64>,
-    /// Backends that may be retried on a new connection, because their failure was transient or occurred on a
-    /// reused connection.
-    retryable_backend_ids: Vec<u64>,
+    log: AttemptLog,
     last_failed_pool: Option<Rc<ConnectionPool>>,
-    failed_connects: FailedConnects,
-    unprocessed_retry_count: usize,
     goaway_retry_count: usize,
     stale_connection_count: usize,
     /// HTTP/2 connections that have refused the request.
     excluded_connections: Vec<Weak<Http2ClientConnection>>,
-    /// IDs of the backends that must be skipped because they are listeners that the request has already
-    /// passed through. Forwarding to them would form a loop.
-    loop_causing_backend_ids: Vec<u64>,
     last_attempt_timed_out: bool,
-    /// Whether any backend has let a connect or a response time out.
-    has_backend_timeout: bool,
-    /// The site (group of backends) in which a backend was skipped because it was at its connection limit.
-    site_at_connection_limit: Option<Arc<str>>,
+    /// The delay that a gRPC server has asked for before the next retry.
+    pushback: Option<Duration>,
     /// The kind of the latest error in connecting to a backend of the mesh.
     mesh_connect_error: Option<io::ErrorKind>,
     summary: String,
 }
 
 impl AttemptHistory {
-    /// Creates a history in which the backend `backend_id` is tried only if no other backend is available.
-    pub(crate) fn with_last_resort_backend(backend_id: u64) -> Self {
-        let failures = FailureLog {
-            excluded_backend_ids: vec![backend_id],
-            retryable_backend_ids: vec![backend_id],
-            ..FailureLog::default()
-        };
-        Self { sent_count: 0, failures: Some(Box::new(failures)) }
+    /// Returns the failed attempts, or `None` before the first one.
+    pub(crate) fn log(&self) -> Option<&AttemptLog> {
+        self.failures.as_ref().map(|failures| &failures.log)
     }
 
-    /// Returns `true` if `backend` must be skipped when picking a backend for this request.
-    pub(crate) fn excludes(&self, backend: &Backend<BackendCounters>) -> bool {
-        self.failures.as_ref().is_some_and(|failures| {
-            failures.excluded_backend_ids.contains(&backend.id)
-                || failures.loop_causing_backend_ids.contains(&backend.id)
-                || failures.failed_connects.is_site_attempt_limit_reached(&backend.site)
-        })
+    pub(crate) fn log_mut(&mut self) -> &mut AttemptLog {
+        &mut self.failures_mut().log
     }
 
-    /// Allows more attempts on sites where connecting timed out. Returns `true` if that may make a backend
-    /// eligible.
-    pub(crate) fn allow_timed_out_sites(&mut self) -> bool {
-        self.failures.as_mut().is_some_and(|failures| failures.failed_connects.allow_timed_out_sites())
-    }
-
-    /// Excludes backends that would form a loop, because they are listeners that the request has already
-    /// passed through.
-    pub(super) fn exclude_loop_causing_backends(&mut self, backend_ids: Vec<u64>) {
-        if !backend_ids.is_empty() || self.failures.is_some() {
-            self.failures_mut().loop_causing_backend_ids = backend_ids;
-        }
-    }
-
-    /// Returns `true` if any backend is excluded because it would form a loop.
-    pub(super) fn has_loop_causing_backends(&self) -> bool {
-        self.failures.as_ref().is_some_and(|failures| !failures.loop_causing_backend_ids.is_empty())
+    pub(crate) fn pushback_mut(&mut self) -> &mut Option<Duration> {
+        &mut self.failures_mut().pushback
     }
 
     /// Returns `true` if no failure has been recorded.
@@ -132,33 +94,21 @@ impl AttemptHistory {
     }
 
     pub(crate) fn record_connect_failure(&mut self, pool: &Rc<ConnectionPool>, error: &io::Error) {
-        let failures = self.failures_mut();
-        failures.failed_connects.record(&pool.backend.site, error);
-        failures.has_backend_timeout |= error.kind() == io::ErrorKind::TimedOut;
+        let failure = match error.kind() {
+            io::ErrorKind::TimedOut => AttemptFailure::ConnectTimedOut,
+            io::ErrorKind::PermissionDenied => AttemptFailure::Denied,
+            _ => AttemptFailure::ConnectFailed,
+        };
         if pool.backend.tunnel.as_ref().is_some_and(|peer| peer.is_meshed()) {
-            failures.mesh_connect_error = Some(error.kind());
-            return self.record_failure(pool, &error.to_string());
+            self.failures_mut().mesh_connect_error = Some(error.kind());
+            return self.record_failure(pool, failure, &error.to_string());
         }
-        self.record_failure(pool, &describe_connect_error(error));
+        self.record_failure(pool, failure, &describe_connect_error(error));
     }
 
     /// Returns why the request could not be sent to any backend of the mesh, if that is what happened.
     pub(crate) fn mesh_connect_error(&self) -> Option<io::ErrorKind> {
         self.failures.as_ref().filter(|_| self.is_request_unsent())?.mesh_connect_error
-    }
-
-    /// Records that the backend is at its connection limit.
-    pub(crate) fn record_limit_reached(&mut self, pool: &ConnectionPool) {
-        let failures = self.failures_mut();
-        failures.site_at_connection_limit = Some(Arc::clone(&pool.backend.site));
-        failures.excluded_backend_ids.push(pool.backend.id);
-    }
-
-    /// Returns `true` if the request would fail over to `next_site` only because a backend was at its
-    /// connection limit. Callers avoid that, because failover is meant for outages rather than overload.
-    pub(crate) fn would_fail_over_on_overload(&self, next_site: Option<&str>) -> bool {
-        let full = self.failures.as_ref().and_then(|failures| failures.site_at_connection_limit.as_deref());
-        self.is_empty() && full.is_some_and(|site| Some(site) != next_site)
     }
 
     /// Records that the connection closed before any of the request was written.
@@ -167,7 +117,7 @@ impl AttemptHistory {
         let failures = self.failures_mut();
         failures.stale_connection_count += 1;
         if !reused || failures.stale_connection_count > MAX_STALE_POOLED_CONNECTIONS {
-            self.record_failure(pool, "closed the connection");
+            self.record_failure(pool, AttemptFailure::ConnectFailed, "closed the connection");
             pool.backend.record_outcome(AttemptOutcome::ConnectionLost, Duration::ZERO);
         }
     }
@@ -193,12 +143,10 @@ impl AttemptHistory {
             }
         }
         let suffix = if can_replay_body { "" } else { "; the request body is too large to retry" };
-        self.record_failure(pool, &format!("{reason}{suffix}"));
+        self.record_failure(pool, AttemptFailure::Unprocessed, &format!("{reason}{suffix}"));
         let failures = self.failures_mut();
-        failures.unprocessed_retry_count += 1;
         failures.excluded_connections.extend(stream.map(|stream| Rc::downgrade(stream.connection())));
-        failures.retryable_backend_ids.push(pool.backend.id);
-        can_replay_body && failures.unprocessed_retry_count <= MAX_UNPROCESSED_RETRIES
+        can_replay_body
     }
 
     /// Returns the HTTP/2 connections that have refused the request.
@@ -215,10 +163,10 @@ impl AttemptHistory {
         reused: bool,
         elapsed: Duration,
     ) {
-        self.record_failure(pool, cause);
+        let failure = if reused { AttemptFailure::StaleConnection } else { AttemptFailure::Unavailable };
+        self.record_failure(pool, failure, cause);
         if reused {
             pool.backend.trigger_check();
-            self.failures_mut().retryable_backend_ids.push(pool.backend.id);
         } else {
             pool.backend.record_outcome(AttemptOutcome::ConnectionLost, elapsed);
         }
@@ -226,23 +174,20 @@ impl AttemptHistory {
 
     /// Records that the backend sent too many interim responses.
     pub(crate) fn record_interim_flood(&mut self, pool: &Rc<ConnectionPool>, elapsed: Duration) {
-        self.record_failure(pool, "sent too many interim responses");
+        self.record_failure(pool, AttemptFailure::Unavailable, "sent too many interim responses");
         pool.backend.record_outcome(AttemptOutcome::ConnectionLost, elapsed);
     }
 
-    pub(crate) fn record_backend_timeout(&mut self, pool: &Rc<ConnectionPool>, timeout: ExpiredTimeout) {
-        self.record_failure(pool, &format!("no response within {timeout}"));
+    pub(crate) fn record_backend_timeout(
+        &mut self,
+        pool: &Rc<ConnectionPool>,
+        failure: AttemptFailure,
+        timeout: ExpiredTimeout,
+    ) {
+        self.record_failure(pool, failure, &format!("no response within {timeout}"));
         pool.backend.record_outcome(AttemptOutcome::TimedOut, timeout.limit);
         pool.backend.metrics.record_duration(timeout.limit);
-        let failures = self.failures_mut();
-        failures.last_attempt_timed_out = true;
-        failures.has_backend_timeout = true;
-    }
-
-    /// Returns `true` if a backend has let a connect or a response time out. Its node may be lost, together with
-    /// other backends that still count as healthy.
-    pub(crate) fn has_backend_timeout(&self) -> bool {
-        self.failures.as_ref().is_some_and(|failures| failures.has_backend_timeout)
+        self.failures_mut().last_attempt_timed_out = true;
     }
 
     /// Records a timeout that is not a backend failure.
@@ -257,11 +202,12 @@ impl AttemptHistory {
     pub(crate) fn record_response(
         &mut self,
         pool: &Rc<ConnectionPool>,
+        failure: AttemptFailure,
         status: impl Display,
         outcome: AttemptOutcome,
         latency: Duration,
     ) {
-        self.record_failure(pool, &format!("responded with {status}"));
+        self.record_failure(pool, failure, &format!("responded with {status}"));
         if outcome == AttemptOutcome::ServerError {
             pool.backend.trigger_check();
         }
@@ -272,44 +218,24 @@ impl AttemptHistory {
     /// this does not count as a retry.
     pub(crate) fn record_unreachable_application(&mut self, pool: &Rc<ConnectionPool>, latency: Duration) {
         self.sent_count -= 1;
-        self.failures_mut()
-            .failed_connects
-            .record(&pool.backend.site, &io::ErrorKind::ConnectionRefused.into());
-        self.record_failure(pool, "its sidecar could not reach the application");
+        self.record_failure(
+            pool,
+            AttemptFailure::ConnectFailed,
+            "its sidecar could not reach the application",
+        );
         pool.backend.trigger_check();
         pool.backend.record_outcome(AttemptOutcome::ServerError, latency);
     }
 
-    /// Makes a failed backend eligible again as a last resort.
-    pub(crate) fn allow_as_last_resort(&mut self, pool: &ConnectionPool) {
-        self.failures_mut().retryable_backend_ids.push(pool.backend.id);
-    }
-
-    fn record_failure(&mut self, pool: &Rc<ConnectionPool>, cause: &str) {
+    fn record_failure(&mut self, pool: &Rc<ConnectionPool>, failure: AttemptFailure, cause: &str) {
         let failures = self.failures_mut();
         failures.last_attempt_timed_out = false;
-        failures.excluded_backend_ids.push(pool.backend.id);
+        failures.log.record(&pool.backend, failure);
         failures.last_failed_pool = Some(Rc::clone(pool));
         let site = &pool.backend.site;
         let address = &pool.backend.address;
         // Writing to a String cannot fail.
         let _ = writeln!(failures.summary, "site {site} backend {address}: {cause}");
-    }
-
-    pub(crate) fn has_retryable_backends(&self) -> bool {
-        self.failures.as_ref().is_some_and(|failures| !failures.retryable_backend_ids.is_empty())
-    }
-
-    /// Makes the backends that failed only transiently eligible again. Returns `true` if there are any.
-    pub(crate) fn restore_retryable_backends(&mut self) -> bool {
-        let Some(failures) =
-            self.failures.as_mut().filter(|failures| !failures.retryable_backend_ids.is_empty())
-        else {
-            return false;
-        };
-        let retryable = std::mem::take(&mut failures.retryable_backend_ids);
-        failures.excluded_backend_ids.retain(|id| !retryable.contains(id));
-        true
     }
 
     /// Increments the retry counter of the backend that failed last. Called once the next backend has been

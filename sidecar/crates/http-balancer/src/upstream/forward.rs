@@ -18,7 +18,8 @@ use std::{
 use crds::config::BackendProtocol;
 use http2::Reason;
 use sidecar_core::balance::{
-    AttemptOutcome, Backend, InFlightGuard, PickHint, PickResult, SiteId, stable_hash,
+    AttemptFailure, AttemptLog, AttemptOutcome, Backend, InFlightGuard, NextAttempt, PickHint, PickResult,
+    SiteId, stable_hash,
 };
 use tokio::time::timeout;
 
@@ -29,9 +30,10 @@ use super::{
     exchange::{SelectedBackend, UpstreamExchange},
     grpc_call::{ClientDeadline, GrpcCallGuard},
     pinned::PinnedConnection,
+    planner::AttemptPlanner,
     pool::{ConnectionPool, PoolError, RequiredProtocol, UpstreamConnection},
     response_class::{MAX_INSPECTED_BODY_BYTES, ResponseClass},
-    slow_response::{SlowResponseAction, SlowResponsePolicy},
+    slow_response::{self, SlowResponseAction},
 };
 use crate::{
     downstream::Downstream,
@@ -40,7 +42,7 @@ use crate::{
     },
     metrics::{BackendCounters, ProtectiveLimit},
     reply::{Rejection, UNPROCESSED_HEADER},
-    retry::RetryPolicy,
+    retry::{RetryPolicy, parse_pushback},
     sign::{self, PayloadHash, Sigv4Signer, SiteSigners},
     stream::{BufferedStream, PeerReset, RequestUpload, UnprocessedRequest, UploadError},
 };
@@ -93,6 +95,24 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(crate) signers: Option<&'a SiteSigners>,
 }
 
+impl UpstreamRequest<'_> {
+    fn planner<'a>(
+        &self,
+        upstream: &'a Upstream,
+        hint: PickHint,
+        client: &Downstream,
+        attempts: &AttemptHistory,
+    ) -> AttemptPlanner<'a> {
+        AttemptPlanner {
+            upstream,
+            hint,
+            rules: self.retry_policy.attempt_rules(self.request, self.at_most_once),
+            hops: client.context.peer.traversed_listeners.clone(),
+            log: attempts.log().cloned().unwrap_or_default(),
+        }
+    }
+}
+
 /// Marks a request that fetches the rest of a partially delivered response.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ResumeContext {
@@ -101,7 +121,8 @@ pub(crate) struct ResumeContext {
 }
 
 /// Forwards a request until a backend responds, and stores the response head in `response`.
-/// \n`pinned` is the backend connection on which the client has authenticated, if any. The request must use
+///
+/// `pinned` is the backend connection on which the client has authenticated, if any. The request must use
 /// it.
 pub(crate) async fn forward(
     upstream: &Rc<Upstream>,
@@ -112,14 +133,15 @@ pub(crate) async fn forward(
     response: &mut ResponseHead,
 ) -> Result<UpstreamExchange, ForwardError> {
     upstream.retry_budget.deposit();
-    let attempts = upstream_request
-        .resume
-        .and_then(|resumed| resumed.failed_backend)
-        .map(AttemptHistory::with_last_resort_backend)
-        .unwrap_or_default();
     let replayable = !upstream_request.at_most_once
         && upstream_request.retry_policy.allows_retry(upstream_request.request);
     let backends = upstream.backends();
+    let mut attempts = AttemptHistory::default();
+    if let Some(ResumeContext { failed_backend: Some(id) }) = upstream_request.resume
+        && let Some(backend) = backends.picker.backends.iter().find(|backend| backend.id == id)
+    {
+        attempts.log_mut().record(backend, AttemptFailure::Interrupted);
+    }
     let hash_key = match backends.picker.hashes_path() {
         // The query is left out, because it differs between presigned URLs of the same object.
         true => upstream_request.request.path().split(|byte| *byte == b'?').next(),
@@ -170,26 +192,11 @@ struct Forwarder<'a> {
 
 impl Forwarder<'_> {
     async fn run(&mut self) -> Result<UpstreamExchange, ForwardError> {
-        let mut waited = false;
         loop {
-            if let Some(timeout) = self.client.deadlines.expired_total_timeout() {
-                self.attempts.record_timeout("the request did not complete within", timeout);
-                break;
-            }
-            let Some(pool) = self.pick_backend()? else {
-                if self.attempts.is_empty()
-                    && !waited
-                    && self
-                        .client
-                        .deadlines
-                        .with_total_timeout(self.upstream.wait_for_backend(&self.pick_hint))
-                        .await
-                        != Some(false)
-                {
-                    waited = true;
-                    continue;
-                }
-                break;
+            self.check_total_timeout()?;
+            let pool = match self.pick_first_backend() {
+                Some(pool) => pool,
+                None => Box::pin(self.pick_next_backend()).await?,
             };
             self.client.context.record_attempt(pool.clone());
             if self.upstream_request.signers.is_some()
@@ -227,9 +234,14 @@ impl Forwarder<'_> {
             }
             drop((connection, inflight_guard));
             if self.attempts.sent_count() > sent_before {
-                Box::pin(self.back_off(&pool)).await?;
+                Box::pin(self.back_off()).await?;
             }
         }
+    }
+
+    fn check_total_timeout(&mut self) -> Result<(), ForwardError> {
+        let Some(timeout) = self.client.deadlines.expired_total_timeout() else { return Ok(()) };
+        self.attempts.record_timeout("the request did not complete within", timeout);
         Err(self.final_error())
     }
 
@@ -285,11 +297,13 @@ impl Forwarder<'_> {
             }
             // The retry has already been withdrawn from the budget.
             AttemptError::AbandonedForRetry(timeout) => {
-                self.attempts.record_backend_timeout(pool, timeout);
+                let is_hung = !self.client.deadlines.timeouts.always_retry_slow_responses;
+                let failure = if is_hung { AttemptFailure::Hung } else { AttemptFailure::ResponseTimedOut };
+                self.attempts.record_backend_timeout(pool, failure, timeout);
                 true
             }
             AttemptError::TimedOut(timeout) => {
-                self.attempts.record_backend_timeout(pool, timeout);
+                self.attempts.record_backend_timeout(pool, AttemptFailure::ResponseTimedOut, timeout);
                 false
             }
             AttemptError::GrpcIdleTimeout(timeout) => {
@@ -314,7 +328,13 @@ impl Forwarder<'_> {
         let is_grpc = self.upstream_request.request.is_grpc_call;
         // gRPC servers cancel a call when the client's deadline expires, which is not a backend failure.
         if is_grpc && reason == Reason::CANCEL {
-            self.attempts.record_response(pool, status.name(), AttemptOutcome::ClientAborted, latency);
+            self.attempts.record_response(
+                pool,
+                AttemptFailure::RetryableStatus,
+                status.name(),
+                AttemptOutcome::ClientAborted,
+                latency,
+            );
         } else {
             self.attempts.record_connection_error(pool, &reset.to_string(), connection.reused, latency);
             let is_allowed = !self.upstream_request.at_most_once
@@ -425,7 +445,7 @@ impl Forwarder<'_> {
             AttemptError::AbandonedForRetry(timeout)
             | AttemptError::TimedOut(timeout)
             | AttemptError::GrpcIdleTimeout(timeout) => {
-                self.attempts.record_backend_timeout(&pool, timeout);
+                self.attempts.record_backend_timeout(&pool, AttemptFailure::ResponseTimedOut, timeout);
                 self.final_error()
             }
             AttemptError::NotSent
@@ -441,69 +461,73 @@ impl Forwarder<'_> {
         })
     }
 
-    fn pick_backend(&mut self) -> Result<Option<Rc<ConnectionPool>>, ForwardError> {
+    /// Picks a backend without allocating, unless the request has failed before, might loop or finds none.
+    fn pick_first_backend(&self) -> Option<Rc<ConnectionPool>> {
+        if self.attempts.log().is_some() || self.client.context.peer.traversed_listeners.is_some() {
+            return None;
+        }
+        self.pick_session_backend().or_else(|| self.pick_among(|_| true))
+    }
+
+    /// Follows the planner until it yields a backend or gives up.
+    async fn pick_next_backend(&mut self) -> Result<Rc<ConnectionPool>, ForwardError> {
+        let upstream = self.upstream;
+        let mut may_await_recovery = self.attempts.is_empty();
+        loop {
+            match self.planner().next_attempt() {
+                NextAttempt::Try(ids) => {
+                    let is_candidate = |id| ids.binary_search(&id).is_ok();
+                    let has_failed = self.attempts.log().is_some_and(|log| log.count(|_| true) > 0);
+                    let session = self
+                        .pick_session_backend()
+                        .filter(|pool| !has_failed || is_candidate(pool.backend.id));
+                    let pool = session
+                        .or_else(|| self.pick_among(is_candidate))
+                        .ok_or_else(|| self.backends_full_error())?;
+                    self.attempts.count_retry_for_failed_backend();
+                    return Ok(pool.pool_for_hop_chain(self.client.context.peer.traversed_listeners.as_ref()));
+                }
+                NextAttempt::AwaitSite => {
+                    let waiting = upstream.recovery_waiters.wait_for_pending_site();
+                    if self.client.deadlines.with_total_timeout(waiting).await == Some(false) {
+                        return Err(self.final_error());
+                    }
+                }
+                NextAttempt::NewRound | NextAttempt::GiveUp if may_await_recovery => {
+                    may_await_recovery = false;
+                    self.client
+                        .deadlines
+                        .with_total_timeout(upstream.wait_for_backend(&self.pick_hint))
+                        .await;
+                }
+                NextAttempt::NewRound => {
+                    self.attempts.log_mut().start_round();
+                    self.back_off().await?;
+                }
+                NextAttempt::AtCapacity => return Err(self.backends_full_error()),
+                NextAttempt::AwaitConnect | NextAttempt::GiveUp => return Err(self.final_error()),
+            }
+            self.check_total_timeout()?;
+        }
+    }
+
+    fn planner(&self) -> AttemptPlanner<'_> {
+        self.upstream_request.planner(self.upstream, self.pick_hint, self.client, &self.attempts)
+    }
+
+    /// Picks the backend of the request's session, unless it is at capacity.
+    fn pick_session_backend(&self) -> Option<Rc<ConnectionPool>> {
+        let session_id = self.client.context.session_backend_id.get()?;
+        self.pick_among(|id| id == session_id)
+    }
+
+    fn pick_among(&self, is_candidate: impl Fn(u64) -> bool) -> Option<Rc<ConnectionPool>> {
         let backends = self.upstream.backends();
-        let peer = Rc::clone(&self.client.context.peer);
-        let hops = peer.traversed_listeners.as_ref();
-        self.attempts.exclude_loop_causing_backends(backends.picker.looping_backend_ids(hops));
-        let pick = |attempts: &AttemptHistory| {
-            backends.picker.pick(
-                &self.pick_hint,
-                |backend| attempts.excludes(backend),
-                |bound| self.upstream.random_below(bound),
-            )
-        };
-        let preferred = match self.client.context.session_backend_id.get() {
-            _ if self.attempts.has_backend_timeout() => self.pick_passing_last_check(),
-            Some(id) => self.pick_session_backend(id),
-            None => None,
-        };
-        let mut picked = preferred.unwrap_or_else(|| pick(&self.attempts));
-        if picked == PickResult::NoBackend && self.attempts.restore_retryable_backends() {
-            picked = pick(&self.attempts);
-        }
-        if picked == PickResult::NoBackend && self.attempts.allow_timed_out_sites() {
-            picked = pick(&self.attempts);
-        }
-        if picked == PickResult::NoBackend
-            && self.attempts.has_loop_causing_backends()
-            && !self.upstream.hop_chain.is_listener_already_in(hops)
-        {
-            self.attempts.exclude_loop_causing_backends(Vec::new());
-            picked = pick(&self.attempts);
-        }
-        let pool = match picked {
-            PickResult::Backend(index) => Some(&backends.pools[index]),
+        let random = |bound| self.upstream.random_below(bound);
+        match backends.picker.pick(&self.pick_hint, |backend| !is_candidate(backend.id), random) {
+            PickResult::Backend(index) => Some(Rc::clone(&backends.pools[index])),
             PickResult::AtCapacity | PickResult::NoBackend => None,
-        };
-        let is_full = picked == PickResult::AtCapacity && self.attempts.is_empty();
-        if is_full || self.attempts.would_fail_over_on_overload(pool.map(|pool| &*pool.backend.site)) {
-            return Err(self.backends_full_error());
         }
-        let Some(pool) = pool else { return Ok(None) };
-        self.attempts.count_retry_for_failed_backend();
-        Ok(Some(pool.pool_for_hop_chain(hops)))
-    }
-
-    /// Picks the backend of the request's session, unless it has been tried or is at capacity.
-    fn pick_session_backend(&self, id: u64) -> Option<PickResult> {
-        let picked = self.upstream.backends().picker.pick(
-            &self.pick_hint,
-            |backend| backend.id != id || self.attempts.excludes(backend),
-            |bound| self.upstream.random_below(bound),
-        );
-        matches!(picked, PickResult::Backend(_)).then_some(picked)
-    }
-
-    /// Picks an untried backend whose latest health check did not fail, if there is one.
-    #[cold]
-    fn pick_passing_last_check(&self) -> Option<PickResult> {
-        let picked = self.upstream.backends().picker.pick(
-            &self.pick_hint,
-            |backend| self.attempts.excludes(backend) || backend.failed_last_check(),
-            |bound| self.upstream.random_below(bound),
-        );
-        matches!(picked, PickResult::Backend(_)).then_some(picked)
     }
 
     async fn send_attempt(
@@ -534,26 +558,16 @@ impl Forwarder<'_> {
             self.upstream_request.request,
             RequestEdits { host, signature_lines: signed, ..self.upstream_request.edits },
         );
-        let attempts = &self.attempts;
-        let replayable = self.is_replayable;
-        let upstream = self.upstream;
-        let hint = self.pick_hint;
-        let is_strict = self.client.deadlines.timeouts.fail_on_first_byte_timeout;
-        let mut policy = SlowResponsePolicy::new(upstream, pool, &self.client.deadlines.timeouts);
-        let retry = self.upstream_request.retry_policy;
-        let on_slow = |deadline, can_replay_body: bool| {
-            let is_tried =
-                |other: &Backend<BackendCounters>| other.id == backend.id || attempts.excludes(other);
-            let may_retry = replayable
-                && can_replay_body
-                && attempts.sent_count() <= retry.max_retries()
-                && (retry.allows_retry_on_same_backend()
-                    || upstream.backends().picker.has_untried_backend(&hint, is_tried));
-            let action = match may_retry {
-                true => policy.evaluate(deadline),
-                false => SlowResponseAction::KeepWaiting,
+        let on_slow = |client: &Downstream, can_replay_body: bool| {
+            let timeouts = &client.deadlines.timeouts;
+            let action = if self.is_replayable && can_replay_body {
+                let planner =
+                    self.upstream_request.planner(self.upstream, self.pick_hint, client, &self.attempts);
+                slow_response::evaluate(planner, pool, self.upstream_request.request.host(), timeouts)
+            } else {
+                SlowResponseAction::KeepWaiting
             };
-            if is_strict && action != SlowResponseAction::Retry {
+            if timeouts.fail_on_first_byte_timeout && action != SlowResponseAction::Retry {
                 SlowResponseAction::TimedOut
             } else {
                 action
@@ -640,9 +654,8 @@ impl Forwarder<'_> {
         protocol: RequiredProtocol,
     ) -> Result<Option<Box<UpstreamConnection>>, ForwardError> {
         let timeouts = self.client.deadlines.timeouts;
-        let has_alternative = timeouts.fail_on_first_byte_timeout || self.has_other_backend(pool);
         let mut excluded = self.attempts.excluded_connections().to_vec();
-        if self.attempts.has_backend_timeout() && !self.attempts.is_request_unsent() {
+        if self.attempts.log().is_some_and(AttemptLog::has_timeout) && !self.attempts.is_request_unsent() {
             // An open connection may lead to the same lost node, and sending on it would use up a retry. A failed
             // connect does not.
             excluded.extend(pool.http2_connections());
@@ -658,11 +671,20 @@ impl Forwarder<'_> {
             if let Poll::Ready(result) = connecting.as_mut().poll(context) {
                 match result {
                     Ok(connection) => return Poll::Ready(Ok(Some(connection))),
-                    Err(PoolError::LimitReached) => self.attempts.record_limit_reached(pool),
-                    Err(PoolError::SettingsTimeout) => {
-                        self.attempts.record_backend_timeout(pool, timeouts.idle_timeout())
+                    Err(PoolError::LimitReached) => {
+                        self.attempts.log_mut().record(&pool.backend, AttemptFailure::AtLimit)
                     }
-                    Err(PoolError::Failed(error)) => self.attempts.record_connect_failure(pool, &error),
+                    Err(PoolError::SettingsTimeout) => self.attempts.record_backend_timeout(
+                        pool,
+                        AttemptFailure::ConnectTimedOut,
+                        timeouts.idle_timeout(),
+                    ),
+                    Err(PoolError::Failed(error)) => {
+                        if error.kind() == io::ErrorKind::TimedOut {
+                            self.upstream.backends().picker.trigger_site_checks(&pool.backend.site);
+                        }
+                        self.attempts.record_connect_failure(pool, &error);
+                    }
                 }
                 return Poll::Ready(Ok(None));
             }
@@ -675,8 +697,16 @@ impl Forwarder<'_> {
                     self.attempts.record_connect_failure(pool, &io::ErrorKind::TimedOut.into());
                     return Poll::Ready(Ok(None));
                 }
-                if has_alternative && pool.is_awaiting_settings_frame() {
-                    self.attempts.record_backend_timeout(pool, timeouts.first_byte_timeout());
+                let alternative =
+                    self.planner().with_failure(pool, AttemptFailure::ConnectTimedOut).next_attempt();
+                if pool.is_awaiting_settings_frame()
+                    && (timeouts.fail_on_first_byte_timeout || matches!(alternative, NextAttempt::Try(_)))
+                {
+                    self.attempts.record_backend_timeout(
+                        pool,
+                        AttemptFailure::ConnectTimedOut,
+                        timeouts.first_byte_timeout(),
+                    );
                     return Poll::Ready(Ok(None));
                 }
                 self.client.deadlines.set_timer(timeouts.first_byte);
@@ -698,7 +728,9 @@ impl Forwarder<'_> {
         if status < 400 && grpc_status.is_none_or(|status| status == GrpcStatus::OK) {
             return false;
         }
-        if self.is_marked_unprocessed(backend) && self.has_other_backend(pool) {
+        if self.is_marked_unprocessed(backend)
+            && self.planner().with_failure(pool, AttemptFailure::ConnectFailed).has_next_attempt()
+        {
             if !self.can_replay_body() {
                 return false;
             }
@@ -712,17 +744,25 @@ impl Forwarder<'_> {
                 self.is_replayable && policy.is_retryable_status(status, class == ResponseClass::Unavailable)
             }
         };
+        let failure = if class == ResponseClass::Unavailable {
+            AttemptFailure::Unavailable
+        } else {
+            AttemptFailure::RetryableStatus
+        };
+        let pushback =
+            grpc_status.and_then(|_| self.response.fields.get("grpc-retry-pushback-ms")).map(parse_pushback);
         if !(is_retryable
-            && self.has_retry_left()
-            && self.has_retry_target(pool)
+            && pushback != Some(None)
+            && self.planner().with_failure(pool, failure).has_next_attempt()
             && self.can_replay_body()
             && self.upstream.try_charge_retry_budget(&pool.backend.address_label))
         {
             return false;
         }
+        *self.attempts.pushback_mut() = pushback.flatten();
         match grpc_status {
-            Some(status) => self.attempts.record_response(pool, status.name(), outcome, latency),
-            None => self.attempts.record_response(pool, status, outcome, latency),
+            Some(status) => self.attempts.record_response(pool, failure, status.name(), outcome, latency),
+            None => self.attempts.record_response(pool, failure, status, outcome, latency),
         }
         true
     }
@@ -730,32 +770,22 @@ impl Forwarder<'_> {
     /// Decides whether a retryable request gets another attempt. If so, charges the retry budget and returns
     /// `true`. The caller must already have recorded the failure.
     fn try_reserve_retry(&self, pool: &ConnectionPool) -> bool {
-        self.has_retry_left()
-            && (self.attempts.has_retryable_backends() || self.has_retry_target(pool))
+        self.planner().has_next_attempt()
             && self.can_replay_body()
             && self.upstream.try_charge_retry_budget(&pool.backend.address_label)
     }
 
-    /// Prepares to retry a request that this backend may have processed, and waits for the backoff delay.
-    async fn back_off(&mut self, pool: &ConnectionPool) -> Result<(), ForwardError> {
-        if self.upstream_request.retry_policy.allows_retry_on_same_backend() {
-            self.attempts.allow_as_last_resort(pool);
-        }
-        let Some(delay) =
-            self.upstream_request.retry_policy.backoff(self.attempts.sent_count(), fastrand::f64())
-        else {
-            return Ok(());
-        };
+    /// Waits for the delay that the server has asked for, or else for the configured backoff.
+    async fn back_off(&mut self) -> Result<(), ForwardError> {
+        let retry = self.attempts.log().map_or(0, AttemptLog::retry_count);
+        let backoff = self.upstream_request.retry_policy.backoff(retry, fastrand::f64());
+        let Some(delay) = self.attempts.pushback_mut().take().or(backoff) else { return Ok(()) };
         self.client.deadlines.set_timer(delay);
         poll_fn(|context| match self.client.stream.transport.poll_canceled(context) {
             Poll::Ready(()) => Poll::Ready(Err(ForwardError::ClientDisconnected)),
             Poll::Pending => self.client.deadlines.timer.poll(context).map(Ok),
         })
         .await
-    }
-
-    fn has_retry_left(&self) -> bool {
-        self.attempts.sent_count() <= self.upstream_request.retry_policy.max_retries()
     }
 
     /// Returns `true` if the request body can be sent again. Otherwise, records in the metrics that a retry
@@ -768,18 +798,6 @@ impl Forwarder<'_> {
                 .report(ProtectiveLimit::RetryBuffer, self.client.context.peer.describe());
         }
         self.upload.can_replay()
-    }
-
-    fn has_retry_target(&self, pool: &ConnectionPool) -> bool {
-        self.upstream_request.retry_policy.allows_retry_on_same_backend() || self.has_other_backend(pool)
-    }
-
-    /// Returns `true` if a backend other than this one has not been tried yet.
-    fn has_other_backend(&self, pool: &ConnectionPool) -> bool {
-        let is_tried = |backend: &Backend<BackendCounters>| {
-            backend.id == pool.backend.id || self.attempts.excludes(backend)
-        };
-        self.upstream.backends().picker.has_untried_backend(&self.pick_hint, is_tried)
     }
 
     /// Returns `true` if the response is from a sidecar that could not forward the request. See
@@ -869,8 +887,12 @@ impl Forwarder<'_> {
         }
     }
 
-    /// Returns the error for when all backends are at their concurrency limit.
+    /// Returns the error for when all backends are at their concurrency limit. An earlier failure takes
+    /// precedence.
     fn backends_full_error(&self) -> ForwardError {
+        if !self.attempts.is_empty() {
+            return self.final_error();
+        }
         ForwardError::Rejected(Rejection::BackendsFull { listener: self.upstream.listener.to_string() })
     }
 
@@ -893,9 +915,10 @@ impl Forwarder<'_> {
     fn final_error(&self) -> ForwardError {
         self.client.context.is_unprocessed.set(self.attempts.is_request_unsent());
         let listener = self.upstream.listener.to_string();
-        if self.attempts.is_empty()
-            || self.attempts.has_loop_causing_backends() && self.attempts.is_request_unsent()
-        {
+        let hops = self.client.context.peer.traversed_listeners.as_ref();
+        let is_loop = self.upstream.hop_chain.is_listener_already_in(hops)
+            && !self.upstream.backends().picker.looping_backend_ids(hops).is_empty();
+        if self.attempts.is_empty() || is_loop && self.attempts.is_request_unsent() {
             let backends = self.upstream.backends();
             let reasons = backends.picker.unavailable_reason(&self.pick_hint);
             let reasons = [reasons, &self.attempts.summary(), &self.describe_forwarding_loops()].concat();

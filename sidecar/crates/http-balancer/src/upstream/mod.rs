@@ -7,11 +7,12 @@
 mod attempt;
 mod attempt_history;
 mod exchange;
-mod failed_connects;
 mod forward;
 mod grpc_call;
+mod hang_probe;
 mod http2_pool;
 mod pinned;
+mod planner;
 mod pool;
 pub(super) mod response_class;
 mod resume;
@@ -116,14 +117,11 @@ impl Upstream {
                     .unwrap_or_else(|| ConnectionPool::new(backend, &self.hop_chain, &self.pool_context))
             })
             .collect();
-        let is_live = picker.has_live_backend();
         self.backends.replace(Rc::new(BackendSnapshot { picker, pools }));
         for removed in old.values() {
             removed.close();
         }
-        if is_live {
-            self.recovery_waiters.notify();
-        }
+        self.recovery_waiters.notify();
     }
 
     /// Closes connections that have been idle for longer than `keep_alive`.

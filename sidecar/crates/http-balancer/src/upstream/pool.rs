@@ -2,7 +2,7 @@
 //! a few stay warm and the rest time out. HTTP/2 connections are shared, and each request gets a stream.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     future::poll_fn,
     io,
     rc::{Rc, Weak},
@@ -18,7 +18,10 @@ use sidecar_net as net;
 use sidecar_net::{HopChain, Keepalive, NegotiatedProtocol, Stream};
 use tokio::{task::JoinSet, time::timeout};
 
-use super::http2_pool::{Http2Pool, NewConnection, SharedConnectError};
+use super::{
+    hang_probe::{HangProbe, Liveness, ProbeTarget},
+    http2_pool::{Http2Pool, NewConnection, SharedConnectError},
+};
 use crate::{
     context::HasBackend,
     metrics::{BackendCounters, LimitViolationReporter},
@@ -76,6 +79,7 @@ pub(crate) struct ConnectionPool {
     has_only_tunnels: Cell<bool>,
     /// Whether a connection to a backend of the mesh may still be open in plaintext.
     has_plaintext: Cell<bool>,
+    hang_probe: OnceCell<HangProbe>,
     context: Rc<PoolContext>,
     /// Set once the backend has been removed. No more connections are pooled after that.
     closed: Cell<bool>,
@@ -130,6 +134,7 @@ impl ConnectionPool {
             declined_http2_at: Cell::new(None),
             has_only_tunnels: Cell::new(false),
             has_plaintext: Cell::new(false),
+            hang_probe: OnceCell::new(),
             context: Rc::clone(context),
             closed: Cell::new(false),
             hop_chain: Arc::clone(hops),
@@ -158,6 +163,30 @@ impl ConnectionPool {
     /// Returns `true` while a connection is open and waits for the backend's SETTINGS.
     pub(super) fn is_awaiting_settings_frame(&self) -> bool {
         self.http2.is_awaiting_settings_frame()
+    }
+
+    /// Returns whether the backend still answers, or `None` while it is being probed. `request_host` is the
+    /// `Host` of the late request.
+    pub(super) fn liveness(&self, request_host: &[u8]) -> Option<Liveness> {
+        self.hang_probe.get_or_init(HangProbe::default).liveness(&self.backend, || {
+            let request_host = str::from_utf8(request_host).ok().filter(|host| !host.is_empty());
+            ProbeTarget {
+                backend: Arc::clone(&self.backend),
+                hops: Arc::clone(&self.hop_chain),
+                protocol: if self.http2.is_empty() {
+                    self.backend.protocol.unwrap_or_default()
+                } else {
+                    BackendProtocol::Http2
+                },
+                host: self
+                    .backend
+                    .host_override
+                    .as_deref()
+                    .or(request_host)
+                    .unwrap_or("localhost")
+                    .to_owned(),
+            }
+        })
     }
 
     /// Returns the HTTP/2 connections that are open now.

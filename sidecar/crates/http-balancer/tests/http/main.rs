@@ -46,6 +46,8 @@ mod route_sessions;
 mod routes;
 mod sidekick;
 mod signatures;
+mod site_failover;
+mod slow_backends;
 mod slow_clients;
 mod smuggling;
 mod splits;

@@ -5,7 +5,11 @@ use std::time::{Duration, Instant};
 use crds::config::BackendProtocol;
 use serde_json::{Value, json};
 
-use crate::support::{MockBackend, TestSidecar, grpc, h2::H2Client};
+use crate::support::{
+    MockBackend, TestSidecar, TestSite, grpc,
+    h2::{H2Backend, H2Client},
+    refusing_address,
+};
 
 async fn failing_backend(status: u16) -> MockBackend {
     MockBackend::returning(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n")).await
@@ -127,4 +131,48 @@ async fn exhausted_retry_budget_is_counted() {
         assert_eq!(client.get("/").await.status(), 503);
     }
     assert!(backend.requests().len() < 1200 && sidecar.guard_count("RetryBudget") > 0.0);
+}
+
+#[tokio::test]
+async fn configured_retries_bridge_restart_of_only_backend() {
+    for (checks_enabled, is_listed) in [(true, true), (false, true), (true, false)] {
+        let address = refusing_address();
+        let config =
+            json!({"retries": {"attempts": 10, "backoff": "200ms"}, "health": {"enabled": checks_enabled}});
+        let listed = is_listed.then_some(address);
+        let sidecar = TestSidecar::with_config(config, vec![TestSite::new("primary", listed.as_slice())]);
+        let mut client = sidecar.client().await;
+        let restart = async {
+            tokio::time::sleep(Duration::from_millis(1500)).await;
+            let listener = tokio::net::TcpListener::bind(address).await.unwrap();
+            sidecar.sites[0].set_backends(&[address]);
+            MockBackend::from_listener(listener, |mut conn| async move {
+                while conn.read_request().await.is_some() {
+                    conn.send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await;
+                }
+            })
+        };
+        let (response, backend) = tokio::join!(client.post("/", "body"), restart);
+        assert_eq!((response.status(), backend.requests().len()), (200, 1), "{}", response.text());
+    }
+}
+
+#[tokio::test]
+async fn grpc_pushback_delays_or_prevents_retry() {
+    for (pushback, attempts, min_millis) in [("300", 3, 600), ("-1", 1, 0), ("soon", 1, 0), ("60000", 1, 0)] {
+        let backend = H2Backend::start(move |incoming| async move {
+            let Ok(mut received) = incoming.read().await else { return };
+            let mut head = grpc::response();
+            head.headers_mut().extend(grpc::trailers(14));
+            head.headers_mut().insert("grpc-retry-pushback-ms", pushback.parse().unwrap());
+            received.respond.send_response(head, true).unwrap();
+        })
+        .await;
+        let config = json!({"retries": {"grpcCodes": ["UNAVAILABLE"]}});
+        let sidecar = TestSidecar::start_configured(config, BackendProtocol::Http2, &[backend.address]).await;
+        let started = Instant::now();
+        assert_eq!(grpc::call(&H2Client::connect(sidecar.address()).await).await, 14);
+        assert_eq!(backend.requests().len(), attempts, "{pushback}");
+        assert!(started.elapsed() >= Duration::from_millis(min_millis));
+    }
 }

@@ -336,5 +336,5 @@ async fn retry_stalled_get_when_other_backend_responds() {
     for client in &mut waiting {
         assert_eq!(client.receive().await.unwrap().text(), "good");
     }
-    assert_eq!(silent.requests().len(), before[0]);
+    assert_eq!(slow_request_count(&silent), before[0]);
 }

@@ -8,7 +8,8 @@ use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use sidecar_core::balance::{
-    AttemptOutcome, Backend, BackendPicker, InFlightGuard, PickHint, PickResult, stable_hash,
+    AttemptFailure, AttemptLog, AttemptOutcome, AttemptRules, Backend, BackendPicker, InFlightGuard,
+    NextAttempt, PickHint, PickResult, stable_hash,
 };
 use sidecar_net as net;
 use sidecar_net::{
@@ -16,7 +17,7 @@ use sidecar_net::{
     postgres::send_ssl_request,
     proxy_protocol::{self, ProxiedAddresses},
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     counters::{BackendCounters, FailureCause},
@@ -58,22 +59,15 @@ pub(super) struct ConnectRace<'a, 'b> {
 /// The backends tried for one client, across all of its connection attempts.
 #[derive(Default)]
 pub(super) struct TriedBackends {
-    backends: Vec<Arc<Backend<BackendCounters>>>,
+    log: AttemptLog,
+    /// The backend that accepted the connection, or else that of the latest attempt.
+    last: Option<Arc<Backend<BackendCounters>>>,
     attempts: u32,
-    /// Number of attempts that found no server listening at the address. They do not count against
-    /// `connectTries`.
-    unreachable_attempts: u32,
 }
 
 impl TriedBackends {
     pub(super) fn last(&self) -> Option<&Arc<Backend<BackendCounters>>> {
-        self.backends.last()
-    }
-
-    /// Returns `true` if `next` is in another site than the last backend, and that site is not known to be down.
-    fn would_leave_live_site(&self, next: &Backend<BackendCounters>) -> bool {
-        let Some(last) = self.last().filter(|last| last.site != next.site) else { return false };
-        self.backends.iter().any(|tried| tried.site == last.site && !tried.health().is_down())
+        self.last.as_ref()
     }
 
     /// Returns the total number of attempts.
@@ -81,6 +75,9 @@ impl TriedBackends {
         self.attempts
     }
 }
+
+/// A slot on the picked backend, or what to do instead of connecting.
+type Picked = Result<InFlightGuard<BackendCounters>, NextAttempt>;
 
 /// The outcome of one connection attempt.
 struct ConnectAttempt {
@@ -117,107 +114,80 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         &mut self,
         client: &mut WaitingClient<'_>,
     ) -> Result<BackendConnection<'a>, FailureCause> {
-        let result = self.race(client).await;
-        if !matches!(result, Err(FailureCause::NoBackend | FailureCause::Connect))
-            || self.remaining_attempts() == 0
-        {
-            return result;
+        // An earlier connection closed before any data, which counts like a failed handshake.
+        if let Some(closed) = &self.tried.last {
+            self.tried.log.record(closed, AttemptFailure::ConnectTimedOut);
         }
-        let recovered = tokio::select! {
-            biased;
-            recovered = self.worker.wait_for_backend() => recovered,
-            () = client.wait_for_disconnect() => false,
-        };
-        if !recovered {
-            return result;
-        }
-        // A backend has recovered, so forget which backends were tried. Keep the attempt count, so that
-        // flapping backends cannot cause endless retries.
-        self.tried.backends.clear();
-        self.race(client).await
-    }
-
-    fn remaining_attempts(&self) -> u32 {
-        self.settings.max_attempts.saturating_sub(self.tried.attempts - self.tried.unreachable_attempts)
-    }
-
-    async fn race(&mut self, client: &mut WaitingClient<'_>) -> Result<BackendConnection<'a>, FailureCause> {
-        let mut attempts = FuturesUnordered::new();
-        let mut remaining = self.remaining_attempts();
-        // The error to report if no attempt can be started. If backends were already tried for this client,
-        // that is a connect failure rather than a lack of backends.
-        let mut last_failure =
-            if self.tried.backends.is_empty() { FailureCause::NoBackend } else { FailureCause::Connect };
         loop {
-            if remaining > 0 {
-                match self.pick_backend(client, attempts.is_empty()).await {
-                    // A slow connect is no reason to fail over, so wait for the pending attempts.
-                    Ok(in_flight)
-                        if !attempts.is_empty() && self.tried.would_leave_live_site(in_flight.backend()) =>
-                    {
-                        drop(in_flight);
+            let first = self.wait_for_backend(client).await;
+            let first = first
+                .map_err(|cause| if self.tried.attempts == 0 { cause } else { FailureCause::Connect })?;
+            if let Some(connection) = self.race(first).await {
+                return Ok(connection);
+            }
+        }
+    }
+
+    /// Connects to `first`, and also to further backends while attempts are slow. Returns `None` once no
+    /// attempt is running.
+    async fn race(&mut self, first: InFlightGuard<BackendCounters>) -> Option<BackendConnection<'a>> {
+        let mut attempts = FuturesUnordered::new();
+        let mut next = Some(first);
+        loop {
+            if let Some(in_flight) = next {
+                self.tried.attempts += 1;
+                self.tried.last = Some(Arc::clone(in_flight.backend()));
+                self.tried.log.record(in_flight.backend(), AttemptFailure::Connecting);
+                attempts.push(attempt_connect(
+                    in_flight,
+                    &self.listener_hops,
+                    &self.proxy_protocol_header,
+                    self.forwards_ssl_request,
+                    self.settings,
+                ));
+            }
+            let Ok(finished) = timeout(PARALLEL_ATTEMPT_DELAY, attempts.next()).await else {
+                // The slow backend may be down.
+                self.tried.last.iter().for_each(|slow| slow.trigger_check());
+                next = self.try_pick_backend().ok();
+                continue;
+            };
+            let ConnectAttempt { in_flight, result, elapsed } = finished?;
+            let backend = in_flight.backend();
+            match result {
+                // The backend was marked down while this attempt was connecting. Its other connections have
+                // been closed, so drop this one too.
+                Ok(_)
+                    if self.settings.close_on_backend_down
+                        && self.worker.picker().is_marked_down(backend) =>
+                {
+                    self.tried.log.record(backend, AttemptFailure::ConnectTimedOut);
+                }
+                Ok((stream, ssl_request_response)) => {
+                    backend.metrics.record_connect();
+                    backend.record_outcome(AttemptOutcome::Success, elapsed);
+                    self.tried.last = Some(Arc::clone(backend));
+                    self.tried.log.cancel_connecting();
+                    if !attempts.is_empty() {
+                        drop(attempts);
                         self.worker.queue.wake_one();
-                        self.tried.last().into_iter().for_each(|slow| slow.trigger_check());
                     }
-                    Ok(in_flight) => {
-                        remaining -= 1;
-                        self.tried.attempts += 1;
-                        self.tried.backends.push(Arc::clone(in_flight.backend()));
-                        attempts.push(attempt_connect(
-                            in_flight,
-                            &self.listener_hops,
-                            &self.proxy_protocol_header,
-                            self.forwards_ssl_request,
-                            self.settings,
-                        ));
-                    }
-                    Err(cause) if attempts.is_empty() => {
-                        return Err(if self.tried.backends.is_empty() { cause } else { last_failure });
-                    }
-                    // Pending attempts may still succeed.
-                    Err(_) => remaining = 0,
+                    let registration = self.worker.register_connection(backend);
+                    return Some(BackendConnection { stream, in_flight, registration, ssl_request_response });
+                }
+                Err(error) => {
+                    self.record_failure(&in_flight, &error, elapsed);
+                    let failure = if is_unreachable(&error) {
+                        AttemptFailure::ConnectFailed
+                    } else {
+                        AttemptFailure::ConnectTimedOut
+                    };
+                    self.tried.log.record(backend, failure);
                 }
             }
-            let delay = pin!(sleep(PARALLEL_ATTEMPT_DELAY));
-            tokio::select! {
-                biased;
-                Some(ConnectAttempt { in_flight, result, elapsed }) = attempts.next() => match result {
-                    // The backend was marked down while this attempt was connecting. Its other connections
-                    // have been closed, so drop this one too.
-                    Ok(_) if self.settings.close_on_backend_down && self.worker.picker().is_marked_down(in_flight.backend()) => {
-                        last_failure = FailureCause::Connect;
-                        drop(in_flight);
-                        self.worker.queue.wake_one();
-                    }
-                    Ok((stream, tls_response)) => {
-                        in_flight.backend().metrics.record_connect();
-                        in_flight.backend().record_outcome(AttemptOutcome::Success, elapsed);
-                        // Trigger a health check on the backends that lost the race, since they may be down.
-                        if !attempts.is_empty() {
-                            self.tried.backends.iter().filter(|slow| slow.id != in_flight.backend().id).for_each(|slow| slow.trigger_check());
-                        }
-                        let has_pending = !attempts.is_empty();
-                        drop(attempts);
-                        if has_pending {
-                            self.worker.queue.wake_one();
-                        }
-                        let registration = self.worker.register_connection(in_flight.backend());
-                        return Ok(BackendConnection { stream, in_flight, registration, ssl_request_response: tls_response });
-                    }
-                    Err(error) => {
-                        last_failure = FailureCause::Connect;
-                        self.record_failure(&in_flight, &error, elapsed);
-                        if is_unreachable(&error) {
-                            self.tried.unreachable_attempts += 1;
-                            remaining += 1;
-                        }
-                        drop(in_flight);
-                        self.worker.queue.wake_one();
-                    }
-                },
-                () = delay, if remaining > 0 => {}
-                else => return Err(last_failure),
-            }
+            drop(in_flight);
+            self.worker.queue.wake_one();
+            next = self.try_pick_backend().ok();
         }
     }
 
@@ -230,26 +200,55 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         let backend = in_flight.backend();
         backend.metrics.record_connect_failure();
         backend.record_outcome(AttemptOutcome::ConnectFailed, elapsed);
+        if error.kind() == io::ErrorKind::TimedOut {
+            self.worker.picker().trigger_site_checks(&backend.site);
+        }
         let listener = &self.worker.listener_name;
         let address = &backend.address;
         tracing::debug!(%listener, backend = %address, %error, "failed to connect; trying another backend");
     }
 
-    /// Picks a backend that has not been tried yet. If all are at capacity and `may_queue` is set, waits in
-    /// the queue until one frees up, the queue timeout expires or the client disconnects.
-    async fn pick_backend(
-        &self,
+    /// Picks the backend for the next attempt. Waits for a free slot, a pending site or a recovery if necessary.
+    async fn wait_for_backend(
+        &mut self,
         client: &mut WaitingClient<'_>,
-        may_queue: bool,
     ) -> Result<InFlightGuard<BackendCounters>, FailureCause> {
-        let queue = &self.worker.queue;
-        let has_waiters = self.tried.backends.is_empty() && queue.waiter_count() > 0;
-        if !has_waiters {
-            match self.try_pick_backend()? {
-                Some(in_flight) => return Ok(in_flight),
-                None if !may_queue => return Err(FailureCause::QueueFull),
-                None => {}
+        let worker = self.worker;
+        loop {
+            let next = match self.pick_or_queue(client).await? {
+                Ok(in_flight) => return Ok(in_flight),
+                Err(next) => next,
+            };
+            let waiting = async {
+                match next {
+                    NextAttempt::AwaitSite => worker.wait_for_pending_site().await,
+                    NextAttempt::NewRound => {
+                        self.tried.log.start_round();
+                        worker.wait_for_backend().await
+                    }
+                    _ => false,
+                }
+            };
+            let should_retry = tokio::select! {
+                biased;
+                should_retry = waiting => should_retry,
+                () = client.wait_for_disconnect() => false,
+            };
+            if !should_retry {
+                return Err(FailureCause::NoBackend);
             }
+        }
+    }
+
+    /// Picks a backend. If all are at capacity, waits in the queue until one frees up, the queue timeout
+    /// expires or the client disconnects.
+    async fn pick_or_queue(&self, client: &mut WaitingClient<'_>) -> Result<Picked, FailureCause> {
+        let queue = &self.worker.queue;
+        let pick_unless_full =
+            || Some(self.try_pick_backend()).filter(|picked| !matches!(picked, Err(NextAttempt::AtCapacity)));
+        let has_waiters = self.tried.attempts == 0 && queue.waiter_count() > 0;
+        if !has_waiters && let Some(picked) = pick_unless_full() {
+            return Ok(picked);
         }
         let Some(slot) = queue.try_enqueue(self.settings.max_queued) else {
             return Err(FailureCause::QueueFull);
@@ -259,8 +258,8 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         loop {
             let mut notified = pin!(slot.notified());
             notified.as_mut().enable();
-            if should_pick && let Some(in_flight) = self.try_pick_backend()? {
-                return Ok(in_flight);
+            if should_pick && let Some(picked) = pick_unless_full() {
+                return Ok(picked);
             }
             should_pick = true;
             tokio::select! {
@@ -271,40 +270,44 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         }
     }
 
-    /// Picks a backend without waiting. Returns `None` if all are at capacity.
-    fn try_pick_backend(&self) -> Result<Option<InFlightGuard<BackendCounters>>, FailureCause> {
+    /// Picks a backend without waiting.
+    fn try_pick_backend(&self) -> Picked {
         let picker = self.worker.picker();
-        let mut visited = picker.looping_backend_ids(self.previous_listener_hops);
+        let hint = self.pick_hint(&picker);
+        let pick = |is_candidate: &dyn Fn(u64) -> bool| match picker.pick(
+            &hint,
+            |backend| !is_candidate(backend.id),
+            |bound| self.worker.random_below(bound),
+        ) {
+            PickResult::Backend(index) => picker.try_start_request(index),
+            PickResult::AtCapacity | PickResult::NoBackend => None,
+        };
+        let hops = self.previous_listener_hops;
+        if self.tried.attempts == 0
+            && hops.is_none()
+            && let Some(in_flight) = pick(&|_| true)
+        {
+            return Ok(in_flight);
+        }
+        let rules = AttemptRules::for_connection(self.settings.max_attempts as usize);
+        let mut looping = picker.looping_backend_ids(hops);
         loop {
-            let is_excluded = |backend: &Backend<BackendCounters>| {
-                self.was_tried(backend.id) || visited.contains(&backend.id)
-            };
-            match picker.pick(&self.pick_hint(&picker), is_excluded, |bound| self.worker.random_below(bound))
-            {
-                PickResult::AtCapacity => return Ok(None),
-                PickResult::NoBackend
-                    if !visited.is_empty()
-                        && !self
-                            .worker
-                            .loop_detection_hop
-                            .is_listener_already_in(self.previous_listener_hops) =>
-                {
-                    visited.clear();
-                }
-                PickResult::NoBackend => return Err(FailureCause::NoBackend),
-                PickResult::Backend(index) => {
-                    // This fails if another worker has filled the backend's connection limit since it was
-                    // picked.
-                    if let Some(in_flight) = picker.try_start_request(index) {
-                        return Ok(Some(in_flight));
+            match picker.next_attempt(&hint, &rules, &self.tried.log, &looping) {
+                NextAttempt::Try(ids) => {
+                    // This fails if another worker has just filled the backend's connection limit.
+                    if let Some(in_flight) = pick(&|id| ids.binary_search(&id).is_ok()) {
+                        return Ok(in_flight);
                     }
                 }
+                NextAttempt::NewRound | NextAttempt::GiveUp
+                    if !looping.is_empty()
+                        && !self.worker.loop_detection_hop.is_listener_already_in(hops) =>
+                {
+                    looping.clear();
+                }
+                next => return Err(next),
             }
         }
-    }
-
-    fn was_tried(&self, id: u64) -> bool {
-        self.tried.backends.iter().any(|backend| backend.id == id)
     }
 
     fn pick_hint(&self, picker: &BackendPicker<BackendCounters>) -> PickHint {

@@ -248,12 +248,14 @@ impl TcpWorker {
                 }
             }
         }
-        let live = picker.has_live_backend();
         *self.picker.borrow_mut() = picker;
-        if live {
-            self.healthy_backend_waiters.notify();
-        }
+        self.healthy_backend_waiters.notify();
         self.queue.wake_all();
+    }
+
+    /// Waits for the next picker while a site is pending. Returns `false` on timeout.
+    pub(super) async fn wait_for_pending_site(&self) -> bool {
+        self.healthy_backend_waiters.wait_for_pending_site().await
     }
 
     /// Waits briefly for a healthy backend. Returns `true` if one became available.

@@ -81,6 +81,25 @@ async fn slow_connect_fails_over_only_after_timeout() {
 }
 
 #[tokio::test]
+async fn silent_backends_do_not_keep_client_from_first_working_site() {
+    let mut blackholes = Vec::new();
+    for _ in 0..5 {
+        blackholes.push(blackhole_address().await);
+    }
+    let main = EchoBackend::start(b'a').await;
+    let standby = EchoBackend::start(b'b').await;
+    let site = |name: &str, addresses| json!({"name": name, "backends": [{"addresses": addresses}]});
+    for (working, expected) in [(None, b'b'), (Some(main.address), b'a')] {
+        let addresses = blackholes.iter().map(|(address, _)| *address).chain(working).collect();
+        let sites = [site("main", addresses), site("standby", vec![standby.address])];
+        let sidecar = TcpSidecar::start(json!({"sites": sites, "health": {"enabled": false}}), &[]).await;
+        for _ in 0..2 {
+            assert_eq!(sidecar.connect_and_greet().await.1, expected);
+        }
+    }
+}
+
+#[tokio::test]
 async fn slow_connect_triggers_immediate_health_check() {
     let (blackhole, _socket) = listen_without_accepting();
     let backend = EchoBackend::start(b'a').await;

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     HealthStatus,
     health::{DownReason, HealthThresholds, HealthTracker},
-    subscribers::CheckSubscribers,
+    subscribers::{CheckResult, CheckSubscribers},
     watcher::HealthVerdict,
 };
 use crate::probe::{Probe, ProbeError};
@@ -151,7 +151,7 @@ pub(super) async fn run_check_loop<C: Future<Output = Result<(), ProbeError>>>(
         // Boxed, so that an idle task does not hold the memory of a running check.
         let outcome = Box::pin(check()).await;
         let server_full = outcome.as_ref().is_err_and(ProbeError::is_server_full);
-        subscribers.finish_check(sequence, outcome.is_ok() || server_full, server_full);
+        subscribers.finish_check(sequence, CheckResult::from_outcome(&outcome));
         let result = match &outcome {
             // A server that reports too many connections is alive, so the check passes. If the check requires
             // a replication role, this applies only to a server that was already healthy.

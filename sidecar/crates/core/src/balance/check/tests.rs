@@ -287,9 +287,9 @@ async fn requested_health_check_ignores_earlier_results() {
     let requested = async {
         sleep_until(Instant::now() + Duration::from_secs(1)).await;
         let sequence = backend.trigger_check_and_get_sequence();
-        assert_eq!(backend.check_passed_since(sequence), None, "the first check predates the request");
+        assert_eq!(backend.check_result_since(sequence), None, "the first check predates the request");
         sleep_until(Instant::now() + Duration::from_millis(10)).await;
-        assert_eq!(backend.check_passed_since(sequence), Some(false));
+        assert_eq!(backend.check_result_since(sequence), Some(CheckResult::Refused));
         assert_eq!(backend.health(), HealthStatus::Unknown, "one failure must not mark the backend down");
     };
     tokio::select! {

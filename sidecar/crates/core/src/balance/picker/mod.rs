@@ -3,6 +3,7 @@
 //! The first site with a live backend receives all traffic. Within a site, the tiers are tried in order:
 //! backends in the local zone, backends in other zones, and terminating backends.
 
+mod next_attempt;
 mod sticky;
 
 use std::{
@@ -13,6 +14,7 @@ use std::{
 
 use sidecar_net::HopChain;
 
+pub use self::next_attempt::{AttemptRules, NextAttempt};
 use self::sticky::SiteAffinity;
 use super::{
     Backend, BackendSet, BalancerConfig, Endpoint, HealthStatus, IdleConnectionSignals, InFlightGuard,
@@ -161,55 +163,64 @@ impl<D> BackendPicker<D> {
     /// Picks a backend from the most preferred site and tier that has one. Backends that recently failed to
     /// connect are a last resort. Traffic fails over to the next site only in an outage, not when a site is
     /// at capacity.
-    /// \n`random(n)` must return a number in `0..n`.
+    ///
+    /// `random(n)` must return a number in `0..n`.
     pub fn pick(
         &self,
         hint: &PickHint,
         tried: impl Fn(&Backend<D>) -> bool,
         mut random: impl FnMut(usize) -> usize,
     ) -> PickResult {
-        match self.pick_among(hint, &|backend| !backend.is_last_resort() && !tried(backend), &mut random) {
-            PickResult::NoBackend => self.pick_among(hint, &|backend| !tried(backend), &mut random),
-            picked => picked,
+        for site in self.candidate_sites(hint.site) {
+            let is_preferred = |backend: &Backend<D>| !backend.is_last_resort() && !tried(backend);
+            let is_reachable =
+                |backend: &Backend<D>| !backend.has_recent_connect_failure() && !tried(backend);
+            if let Some(picked) = self
+                .pick_in_site(site, hint, &is_preferred, &mut random)
+                .or_else(|| self.pick_in_site(site, hint, &is_reachable, &mut random))
+            {
+                return picked;
+            }
         }
+        self.candidate_sites(hint.site)
+            .find_map(|site| self.pick_in_site(site, hint, &|backend| !tried(backend), &mut random))
+            .unwrap_or(PickResult::NoBackend)
     }
 
-    fn pick_among(
+    /// Returns `None` if none of the site's backends is allowed.
+    fn pick_in_site(
         &self,
+        site: &SiteTiers,
         hint: &PickHint,
         allowed: &impl Fn(&Backend<D>) -> bool,
         random: &mut impl FnMut(usize) -> usize,
-    ) -> PickResult {
-        for site in self.candidate_sites(hint.site) {
-            if let Some(affinity) = &site.affinity
-                && let Some(index) = affinity.pick(self, site, allowed)
-            {
-                return PickResult::Backend(index);
-            }
-            let mut tiers = [0, 1, 2];
-            if site.local_traffic_permille < zone::PERMILLE
-                && Self::sample_traffic_permille(hint, random) >= site.local_traffic_permille
-            {
-                tiers.swap(0, 1);
-            }
-            for tier in tiers.iter().filter_map(|&tier| site.tiers.get(tier)) {
-                let picked = tier.pick(&mut PickContext {
-                    algorithm: self.algorithm,
-                    hash: hint.hash,
-                    round_robin_counter: &self.shared.round_robin_counter,
-                    eligible: |index: usize| allowed(&self.backends[index]) && !self.is_at_capacity(index),
-                    load: |index: usize| self.load(index),
-                    random: &mut *random,
-                });
-                if let Some(index) = picked {
-                    return PickResult::Backend(index);
-                }
-            }
-            if site.tiers.iter().flat_map(Tier::backends).any(|index| allowed(&self.backends[index])) {
-                return PickResult::AtCapacity;
+    ) -> Option<PickResult> {
+        if let Some(affinity) = &site.affinity
+            && let Some(index) = affinity.pick(self, site, allowed)
+        {
+            return Some(PickResult::Backend(index));
+        }
+        let mut tiers = [0, 1, 2];
+        if site.local_traffic_permille < zone::PERMILLE
+            && Self::sample_traffic_permille(hint, random) >= site.local_traffic_permille
+        {
+            tiers.swap(0, 1);
+        }
+        for tier in tiers.iter().filter_map(|&tier| site.tiers.get(tier)) {
+            let picked = tier.pick(&mut PickContext {
+                algorithm: self.algorithm,
+                hash: hint.hash,
+                round_robin_counter: &self.shared.round_robin_counter,
+                eligible: |index: usize| allowed(&self.backends[index]) && !self.is_at_capacity(index),
+                load: |index: usize| self.load(index),
+                random: &mut *random,
+            });
+            if let Some(index) = picked {
+                return Some(PickResult::Backend(index));
             }
         }
-        PickResult::NoBackend
+        let mut backends = site.tiers.iter().flat_map(Tier::backends);
+        backends.any(|index| allowed(&self.backends[index])).then_some(PickResult::AtCapacity)
     }
 
     /// Counts a request as in flight on the backend at `index`. Returns `None` if another worker has taken
@@ -296,6 +307,17 @@ impl<D> BackendPicker<D> {
         for backend in &self.backends {
             backend.trigger_check();
         }
+    }
+
+    /// Triggers a health check of the backends of `site` that passed their last one. After a timeout, this
+    /// shows whether the whole site is lost. Does nothing if there is no other site to fail over to.
+    pub fn trigger_site_checks(&self, site: &str) {
+        if self.failover_order.len() < 2 {
+            return;
+        }
+        let backends =
+            self.backends.iter().filter(|backend| &*backend.site == site && !backend.failed_last_check());
+        backends.for_each(|backend| backend.trigger_check());
     }
 
     /// Returns the priority (starting at 0) and name of the site that receives the traffic. Returns `None` if

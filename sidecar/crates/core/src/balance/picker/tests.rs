@@ -16,7 +16,7 @@ const REFUSED: HealthStatus = HealthStatus::Down(DownReason::Refused);
 
 /// Describes one backend in a test case.
 #[derive(Debug, Clone, Copy)]
-struct BackendSpec {
+pub(super) struct BackendSpec {
     health: HealthStatus,
     terminating: bool,
     ejected: bool,
@@ -26,7 +26,7 @@ struct BackendSpec {
     node_hint: Proximity,
 }
 
-fn spec(health: HealthStatus) -> BackendSpec {
+pub(super) fn spec(health: HealthStatus) -> BackendSpec {
     let unknown = Proximity::Unknown;
     BackendSpec {
         health,
@@ -65,7 +65,7 @@ impl BackendSpec {
     }
 }
 
-fn site(name: &str, backends: &[BackendSpec]) -> SiteSnapshot<()> {
+pub(super) fn site(name: &str, backends: &[BackendSpec]) -> SiteSnapshot<()> {
     let endpoint = |(backend, port): (&BackendSpec, u16)| Endpoint {
         terminating: backend.terminating,
         weight: backend.weight,
@@ -104,11 +104,11 @@ fn balancer_config(fields: &str) -> BalancerConfig {
     BalancerConfig::from(&serde_yaml::from_str::<crds::config::HttpListener>(&listener).unwrap())
 }
 
-fn build_picker(sites: &[SiteSnapshot<()>]) -> BackendPicker<()> {
+pub(super) fn build_picker(sites: &[SiteSnapshot<()>]) -> BackendPicker<()> {
     build_picker_with("", sites)
 }
 
-fn build_picker_with(fields: &str, sites: &[SiteSnapshot<()>]) -> BackendPicker<()> {
+pub(super) fn build_picker_with(fields: &str, sites: &[SiteSnapshot<()>]) -> BackendPicker<()> {
     BackendPicker::build(sites, &balancer_config(fields), &Arc::default())
 }
 

@@ -1,0 +1,184 @@
+//! Tells a hung backend from a slow one, by sending it a request that costs little to answer.
+
+use std::{
+    cell::{Cell, RefCell},
+    io,
+    rc::Rc,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use crds::config::BackendProtocol;
+use http::{Request, Version, header};
+use http_body_util::Full;
+use sidecar_core::{
+    balance::{Backend, CheckResult},
+    probe::USER_AGENT,
+};
+use sidecar_net::{self as net, HopChain, NegotiatedProtocol, http_client};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::metrics::BackendCounters;
+
+/// A backend that does not answer `OPTIONS /` within this time is hung.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How long a response or a probe's result describes a backend.
+const RESULT_LIFETIME: Duration = Duration::from_secs(5);
+
+/// Interval for polling the result of a probe or a health check.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The pause between the probes of a hung backend. It matches the default interval of health checks.
+const REPROBE_DELAY: Duration = Duration::from_secs(5);
+
+/// After this long, a hung backend gets requests again, in case it only ignores the probe.
+const MAX_AVOIDANCE: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Liveness {
+    Responsive,
+    /// The backend refuses new connections. Servers do that while they finish their requests at shutdown.
+    Closed,
+    Hung,
+}
+
+/// Puts a hung backend back into rotation when probing ends.
+struct HungGuard<'a>(&'a Backend<BackendCounters>);
+
+/// Probes one backend on behalf of all late requests of a worker.
+#[derive(Default)]
+pub(super) struct HangProbe {
+    last_result: Rc<Cell<Option<(Liveness, Instant)>>>,
+    task: RefCell<Option<AbortOnDropHandle<()>>>,
+}
+
+/// A backend, and how to send it a request.
+pub(super) struct ProbeTarget {
+    pub(super) backend: Arc<Backend<BackendCounters>>,
+    pub(super) hops: Arc<HopChain>,
+    pub(super) protocol: BackendProtocol,
+    pub(super) host: String,
+}
+
+impl HangProbe {
+    /// Returns the backend's state. If that is unknown, starts a probe and returns `None` until it finishes.
+    pub(super) fn liveness(
+        &self,
+        backend: &Backend<BackendCounters>,
+        target: impl FnOnce() -> ProbeTarget,
+    ) -> Option<Liveness> {
+        if has_responded_recently(backend) {
+            return Some(Liveness::Responsive);
+        }
+        if backend.is_hung() {
+            return Some(Liveness::Hung);
+        }
+        let recent = self.last_result.get().filter(|(_, time)| time.elapsed() < RESULT_LIFETIME);
+        let mut task = self.task.borrow_mut();
+        if recent.is_none() && task.as_ref().is_none_or(|task| task.is_finished()) {
+            let probing = target().probe_while_hung(Rc::clone(&self.last_result));
+            *task = Some(AbortOnDropHandle::new(tokio::task::spawn_local(probing)));
+        }
+        recent.map(|(liveness, _)| liveness)
+    }
+}
+
+impl ProbeTarget {
+    /// Probes the backend, and keeps new requests away from it for as long as it is hung.
+    async fn probe_while_hung(self, result: Rc<Cell<Option<(Liveness, Instant)>>>) {
+        let liveness = self.probe().await;
+        if liveness != Liveness::Hung {
+            return result.set(Some((liveness, Instant::now())));
+        }
+        // One worker is enough to notice the recovery.
+        if self.backend.set_hung(true) {
+            return;
+        }
+        let _hung = HungGuard(&self.backend);
+        let site = &self.backend.site;
+        let backend = &self.backend.address;
+        tracing::warn!(%site, %backend, "backend seems hung: a response is late and a probe failed");
+        let started = Instant::now();
+        while started.elapsed() < MAX_AVOIDANCE {
+            sleep(REPROBE_DELAY).await;
+            if self.probe().await != Liveness::Hung {
+                return tracing::info!(%site, %backend, "backend is no longer hung");
+            }
+        }
+    }
+
+    /// A passed health check proves too little: the kernel accepts connections for a frozen process, and a
+    /// health endpoint may work while all other requests hang.
+    async fn probe(&self) -> Liveness {
+        // A backend that discovery has removed gets no more checks, so a missing result is not a failure.
+        let check = async { timeout(PROBE_TIMEOUT, self.run_health_check()).await.unwrap_or(Ok(())) };
+        let options =
+            async { timeout(PROBE_TIMEOUT, self.send_options()).await.unwrap_or(Err(Liveness::Hung)) };
+        match tokio::try_join!(check, options) {
+            Err(liveness) if !has_responded_recently(&self.backend) => liveness,
+            _ => Liveness::Responsive,
+        }
+    }
+
+    async fn run_health_check(&self) -> Result<(), Liveness> {
+        let sequence = self.backend.trigger_check_and_get_sequence();
+        while self.backend.checks_enabled() {
+            match self.backend.check_result_since(sequence) {
+                None => sleep(POLL_INTERVAL).await,
+                Some(CheckResult::Failed) => return Err(Liveness::Hung),
+                Some(_) => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends `OPTIONS /`, like HAProxy's default HTTP check. Unlike `OPTIONS *`, it reaches the application's
+    /// handlers. Any reaction shows that the server is running, even an error or a closed connection.
+    async fn send_options(&self) -> Result<(), Liveness> {
+        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        let target = self.backend.target_with_hops(&self.hops);
+        let stream =
+            match net::connect(target, net::alpn_protocols(Some(self.protocol)), &[], PROBE_TIMEOUT).await {
+                Ok(stream) => stream,
+                Err(error) if matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable) => {
+                    return Err(Liveness::Hung);
+                }
+                Err(_) => return Err(Liveness::Closed),
+            };
+        if let Ok(version) = net::negotiated_protocol(&stream, self.protocol)
+            && let Ok(request) = self.options_request(version)
+        {
+            let _ = http_client::send(stream, request, 0).await;
+        }
+        Ok(())
+    }
+
+    fn options_request(&self, version: NegotiatedProtocol) -> http::Result<Request<Full<Bytes>>> {
+        let request = Request::options("/").header(header::USER_AGENT, USER_AGENT);
+        let request = match version {
+            NegotiatedProtocol::Http1 => {
+                request.header(header::HOST, &self.host).header(header::CONNECTION, "close")
+            }
+            NegotiatedProtocol::Http2 => {
+                let scheme = if self.backend.tls.is_some() { "https" } else { "http" };
+                request.version(Version::HTTP_2).uri(format!("{scheme}://{}/", self.host))
+            }
+        };
+        request.body(Full::default())
+    }
+}
+
+impl Drop for HungGuard<'_> {
+    fn drop(&mut self) {
+        self.0.set_hung(false);
+    }
+}
+
+fn has_responded_recently(backend: &Backend<BackendCounters>) -> bool {
+    Instant::now()
+        .checked_sub(RESULT_LIFETIME)
+        .is_some_and(|since| backend.metrics.has_responded_since(since))
+}
