@@ -20,7 +20,7 @@ demo: ## Start a cluster, install the operator and mesh an application
 	@e2e/demo
 
 # Each argument of hack/test is a stage. Within a stage, the lists between `+` run in parallel.
-FIRST_TIER := lint build-tests test-local+test-api,test-chart
+FIRST_TIER := lint build-tests test-local+test-api,test-chart,test-link
 SERVERS := build-server-tests test-faults,test-s3,test-protocols+test-privileged,test-unsafe,test-databases,test-transparency,test-chart-go,test-chart-monitoring
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/$(shell rustc -vV | sed -n 's/^host: //p')/debug
 
@@ -72,6 +72,10 @@ test-local: ## Run the unit, socket and process tests
 .PHONY: test-api
 test-api: ## Test the CRDs, chart, webhook and controller against a real API server
 	$(TEST) $(API_TESTS) -- $(TEST_FLAGS)
+
+.PHONY: test-link
+test-link: ## Test the linker flags with an older and a newer glibc
+	hack/test-link
 
 .PHONY: test-privileged
 test-privileged: ## Run the socket and process tests that create namespaces
