@@ -1,8 +1,8 @@
 //! Tracks the health of the API server and of each watch, to tell whether the caches are current.
 //!
-//! If probes keep failing, the API server is marked unreachable and the replica is unready until it recovers.
-//! If a watch keeps failing, only its resource is marked stale. That usually affects all replicas alike, so
-//! only the components that need the resource react. Caches keep serving callers that have no better source.
+//! If probes keep failing, the API server is marked unreachable and all caches count as stale. If a watch keeps
+//! failing, only its resource does. Only the components that need a stale resource react: the replica stays
+//! ready, and caches keep serving callers that have no better source.
 
 use std::{
     borrow::Cow,
@@ -49,11 +49,6 @@ pub struct ApiOutage {
 type ResourceName = Cow<'static, str>;
 
 impl ApiOutage {
-    /// Returns `true` if this replica cannot reach the API server. Other replicas may still be able to.
-    pub fn is_server_unreachable(&self) -> bool {
-        self.server_unreachable
-    }
-
     /// Returns `true` if the cache of any of these resources may be stale.
     pub fn affects(&self, resources: &[&str]) -> bool {
         self.server_unreachable || resources.iter().any(|kind| self.stale_resources.contains(*kind))
@@ -243,7 +238,7 @@ mod tests {
         assert!(!health.outage().is_any_stale());
         silent.store(true, Ordering::Relaxed);
         let start = Instant::now();
-        outage.wait_for(ApiOutage::is_server_unreachable).await.unwrap();
+        outage.wait_for(|outage| outage.server_unreachable).await.unwrap();
         assert!((STALE_THRESHOLD..STALE_THRESHOLD * 2).contains(&start.elapsed()), "{:?}", start.elapsed());
         silent.store(false, Ordering::Relaxed);
         outage.wait_for(|outage| !outage.is_any_stale()).await.unwrap();
@@ -252,7 +247,7 @@ mod tests {
         watch.record_failure();
         let observed = outage.wait_for(ApiOutage::is_any_stale).await.unwrap().clone();
         assert!(
-            !observed.is_server_unreachable()
+            !observed.server_unreachable
                 && observed.affects(&["nodes", "pods"])
                 && !observed.affects(&["nodes"])
         );

@@ -56,15 +56,9 @@ pub(super) async fn track_readiness(readiness: Readiness, index: Arc<Index>, ser
     };
     let caches = async {
         index.wait_until_admission_ready().await;
-        let mut outage = index.api_health.subscribe();
-        loop {
-            // Report unready only if the API server is unreachable, so that traffic moves to replicas with
-            // fresher caches. A single failing watch would affect the other replicas equally.
-            readiness.set(CACHES_READINESS_CHECK, !outage.borrow_and_update().is_server_unreachable());
-            if outage.changed().await.is_err() {
-                break;
-            }
-        }
+        // Stay ready from here on, because the webhook can answer from its caches. An API server outage affects
+        // all replicas, and their Service would have no endpoints until well after it ends.
+        readiness.set(CACHES_READINESS_CHECK, true);
     };
     futures::join!(certificate, caches);
     pending().await
@@ -84,25 +78,19 @@ pub(super) async fn track_leader_gauge(gauge: Gauge, mut leading: watch::Receive
 mod tests {
     use std::time::Duration;
 
-    use tokio::time::timeout;
-
     use super::*;
     use crate::index;
 
-    #[tokio::test]
-    async fn unready_during_api_server_outage() {
+    #[tokio::test(start_paused = true)]
+    async fn stays_ready_during_api_server_outage() {
         let index = Arc::new(index::testing::empty_synced_index());
         let readiness = Readiness::new(&[CACHES_READINESS_CHECK]);
         let serving_cert = Arc::new(ServingCert::new().unwrap());
         tokio::spawn(track_readiness(readiness.clone(), Arc::clone(&index), serving_cert));
         for lost in [false, true, false] {
             index.api_health.set_unreachable(lost);
-            let readiness_updated = async {
-                while readiness.not_ready().is_empty() == lost {
-                    tokio::task::yield_now().await;
-                }
-            };
-            timeout(Duration::from_secs(5), readiness_updated).await.unwrap();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert!(readiness.not_ready().is_empty(), "unreachable: {lost}");
         }
     }
 
