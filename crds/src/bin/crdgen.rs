@@ -7,15 +7,15 @@ use std::{error::Error, io::Write, process::ExitCode};
 use serde_json::{Value, json};
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let crd = crds::generate::policy_crd()?;
     let text = match std::env::args().nth(1).as_deref() {
-        Some("crd") => serde_yaml::to_string(&crd)?,
+        Some("crd") => serde_yaml::to_string(&crds::generate::policy_crd()?)?,
         Some("cluster-crd") => serde_yaml::to_string(&crds::generate::cluster_policy_crd()?)?,
         Some("reference") => crds::generate::policy_reference(),
         Some("file-reference") => crds::generate::file_reference(),
         Some("schemas") => {
             let schema = |crd: &Value| crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone();
-            let cluster = crds::generate::cluster_policy_crd()?;
+            let crd = crds::generate::offline_policy_crd()?;
+            let cluster = crds::generate::offline_cluster_policy_crd()?;
             json!([schema(&crd), schema(&cluster), crds::generate::config_schema()]).to_string()
         }
         _ => {

@@ -2,13 +2,16 @@
 
 mod cluster_fields;
 mod defaults;
+mod descriptions;
 mod reference;
 
 use kube::CustomResourceExt;
 use serde_json::{Map, Value, json};
 
 pub use self::reference::{file_reference, policy_reference};
-use self::{cluster_fields::cluster_policy_fields, defaults::strip_list_defaults};
+use self::{
+    cluster_fields::cluster_policy_fields, defaults::strip_list_defaults, descriptions::shorten_descriptions,
+};
 use crate::{config::SidecarConfig, policy::SidecarPolicy, units::ADDRESS_PATTERN};
 
 /// A cluster policy's name must fit in a label value (63 characters) together with the prefix `cluster_`.
@@ -22,12 +25,28 @@ const OPERATOR_CHECKED_POINTERS: [&str; 1] = [
 
 /// Returns the SidecarPolicy CustomResourceDefinition as JSON.
 pub fn policy_crd() -> Result<Value, serde_json::Error> {
+    offline_policy_crd().map(prepare_for_installation)
+}
+
+/// Returns the ClusterSidecarPolicy CustomResourceDefinition as JSON.
+pub fn cluster_policy_crd() -> Result<Value, serde_json::Error> {
+    offline_cluster_policy_crd().map(prepare_for_installation)
+}
+
+fn prepare_for_installation(mut crd: Value) -> Value {
+    let schema = openapi_schema_mut(&mut crd);
+    shorten_descriptions(schema);
+    crd
+}
+
+/// Returns the SidecarPolicy CRD for checks without an API server. It has the full descriptions.
+pub fn offline_policy_crd() -> Result<Value, serde_json::Error> {
     let mut crd = policy_crd_with_defaults()?;
     strip_list_defaults(openapi_schema_mut(&mut crd));
     Ok(crd)
 }
 
-/// Like [`policy_crd`], but does not remove the defaults of fields inside lists.
+/// Like [`offline_policy_crd`], but does not remove the defaults of fields inside lists.
 pub fn policy_crd_with_defaults() -> Result<Value, serde_json::Error> {
     let mut crd = serde_json::to_value(SidecarPolicy::crd())?;
     // The policy name is used in label values, which are limited to 63 characters.
@@ -45,10 +64,10 @@ pub fn policy_crd_with_defaults() -> Result<Value, serde_json::Error> {
     Ok(crd)
 }
 
-/// Returns the ClusterSidecarPolicy CRD, derived from the SidecarPolicy CRD. It adds a namespace selector and
-/// defaults, and requires a namespace in Service references.
-pub fn cluster_policy_crd() -> Result<Value, serde_json::Error> {
-    let mut crd = policy_crd()?;
+/// Derives the ClusterSidecarPolicy CRD from [`offline_policy_crd`]. It adds a namespace selector and defaults,
+/// and requires a namespace in Service references.
+pub fn offline_cluster_policy_crd() -> Result<Value, serde_json::Error> {
+    let mut crd = offline_policy_crd()?;
     crd["metadata"]["name"] = json!("clustersidecarpolicies.sidecar.io");
     crd["spec"]["scope"] = json!("Cluster");
     crd["spec"]["names"] = json!({

@@ -6,6 +6,7 @@ mod budget;
 mod capture;
 mod files;
 mod http_and_injection;
+mod installation;
 mod kv;
 mod l4;
 mod mesh;
@@ -222,7 +223,7 @@ async fn every_field_is_documented() -> anyhow::Result<()> {
         assert!(explanation.contains(phrase), "{phrase:?} is not in:\n{explanation}");
     }
     assert_documented(
-        &crds::generate::policy_crd()?["spec"]["versions"][0]["schema"]["openAPIV3Schema"],
+        &crds::generate::offline_policy_crd()?["spec"]["versions"][0]["schema"]["openAPIV3Schema"],
         "policy",
     );
     Ok(())

@@ -12,7 +12,7 @@ use testkit::apiserver::ApiServer;
 
 use super::{full_policy, kubectl};
 
-async fn kubectl_ok(arguments: &[&str], text: &str) -> anyhow::Result<String> {
+pub(super) async fn kubectl_ok(arguments: &[&str], text: &str) -> anyhow::Result<String> {
     let Output { status, stdout, stderr } = kubectl(arguments, text).await?;
     let [output, errors] = [stdout, stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
     anyhow::ensure!(status.success(), "kubectl {}: {output}{errors}", arguments.join(" "));

@@ -2,7 +2,7 @@
 //! the CEL rules.
 
 use crds::{
-    generate::{cluster_policy_crd, policy_crd},
+    generate::{offline_cluster_policy_crd, offline_policy_crd},
     policy::{ClusterSidecarPolicy, SidecarPolicy},
     schema_check::{self, Reporter, SchemaDialect, Violation},
     truncate,
@@ -27,7 +27,7 @@ pub(super) const POLICY_KINDS: [&str; 2] = ["SidecarPolicy", "ClusterSidecarPoli
 /// ClusterSidecarPolicy is converted to its namespaced form.
 pub(super) fn parse_policy(object: &Value) -> Result<SidecarPolicy, Vec<FieldError>> {
     let is_cluster_scoped = object["kind"] == POLICY_KINDS[1];
-    let crd = if is_cluster_scoped { cluster_policy_crd() } else { policy_crd() };
+    let crd = if is_cluster_scoped { offline_cluster_policy_crd() } else { offline_policy_crd() };
     let crd = crd.unwrap_or_default();
     let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
     let mut collector = ErrorCollector::default();

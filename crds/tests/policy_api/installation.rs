@@ -1,0 +1,65 @@
+//! The CRDs are small enough for a plain `kubectl apply`, and `kubectl explain` still describes them.
+
+use anyhow::{Result, ensure};
+use crds::generate::{cluster_policy_crd, offline_cluster_policy_crd, offline_policy_crd, policy_crd};
+use serde_json::Value;
+use testkit::{apiserver::ApiServer, repo_root};
+
+use super::reapply::kubectl_ok;
+
+#[test]
+fn plain_apply_installs_crds_under_200_kb() -> Result<()> {
+    let server = ApiServer::start_without_crds()?;
+    for name in ["sidecarpolicies", "clustersidecarpolicies"] {
+        let file = repo_root().join(format!("crds/{name}.yaml"));
+        let output = server.kubectl().args(["apply", "-o", "json", "-f"]).arg(file).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let crd: Value = serde_json::from_slice(&output.stdout)?;
+        let applied = &crd["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"];
+        let size = applied.as_str().map(str::len);
+        ensure!(size.is_some_and(|size| size < 200_000), "{name} has {size:?} bytes as JSON");
+    }
+    Ok(())
+}
+
+#[test]
+fn installed_crds_lose_only_descriptions() -> Result<()> {
+    assert_preserved(&offline_policy_crd()?, &policy_crd()?, "");
+    assert_preserved(&offline_cluster_policy_crd()?, &cluster_policy_crd()?, "");
+    Ok(())
+}
+
+fn assert_preserved(full: &Value, installed: &Value, path: &str) {
+    match full {
+        Value::Object(members) => {
+            for (name, member) in members {
+                assert_preserved(member, &installed[name], &format!("{path}/{name}"));
+            }
+        }
+        Value::Array(items) => {
+            for (index, item) in items.iter().enumerate() {
+                assert_preserved(item, &installed[index], &format!("{path}/{index}"));
+            }
+        }
+        Value::String(_) if path.ends_with("/description") => {
+            assert!(!installed.as_str().is_some_and(|text| text.contains('\n')), "{path} has a line break");
+        }
+        _ => assert_eq!(full, installed, "{path}"),
+    }
+}
+
+/// Descriptions give way as the schema grows. This test fails before the most useful ones do.
+#[tokio::test]
+async fn explain_describes_listeners_and_their_sections() -> Result<()> {
+    for (path, phrase) in [
+        ("sidecarpolicy.spec.http.authentication.jwt", "Default: 30s."),
+        ("sidecarpolicy.spec.tcp.tls", "Requests client certificates"),
+        ("clustersidecarpolicy.spec.http.authentication", "Defaults to all authenticated clients."),
+        ("clustersidecarpolicy.spec.http.sites", "Fields as in spec.tcp.backendTls."),
+        ("clustersidecarpolicy.spec.mesh.allow", "Defaults to all ports."),
+    ] {
+        let text = kubectl_ok(&["explain", path], "").await?.split_whitespace().collect::<Vec<_>>().join(" ");
+        ensure!(text.contains(phrase) && !text.contains("<no description>"), "{path}: {text}");
+    }
+    Ok(())
+}
