@@ -3,6 +3,7 @@
 mod cluster_fields;
 mod defaults;
 mod descriptions;
+mod null_guards;
 mod reference;
 
 use kube::CustomResourceExt;
@@ -11,6 +12,7 @@ use serde_json::{Map, Value, json};
 pub use self::reference::{file_reference, policy_reference};
 use self::{
     cluster_fields::cluster_policy_fields, defaults::strip_list_defaults, descriptions::shorten_descriptions,
+    null_guards::reject_empty_security_settings,
 };
 use crate::{config::SidecarConfig, policy::SidecarPolicy, units::ADDRESS_PATTERN};
 
@@ -35,11 +37,13 @@ pub fn cluster_policy_crd() -> Result<Value, serde_json::Error> {
 
 fn prepare_for_installation(mut crd: Value) -> Value {
     let schema = openapi_schema_mut(&mut crd);
+    reject_empty_security_settings(schema);
     shorten_descriptions(schema);
     crd
 }
 
-/// Returns the SidecarPolicy CRD for checks without an API server. It has the full descriptions.
+/// Returns the SidecarPolicy CRD for checks without an API server. It has the full descriptions, and leaves
+/// [empty settings](crate::empty_settings) to the caller.
 pub fn offline_policy_crd() -> Result<Value, serde_json::Error> {
     let mut crd = policy_crd_with_defaults()?;
     strip_list_defaults(openapi_schema_mut(&mut crd));

@@ -4,6 +4,7 @@
 mod authentication;
 mod budget;
 mod capture;
+mod empty_settings;
 mod files;
 mod http_and_injection;
 mod installation;

@@ -2,6 +2,7 @@
 //! the CEL rules.
 
 use crds::{
+    empty_settings,
     generate::{offline_cluster_policy_crd, offline_policy_crd},
     policy::{ClusterSidecarPolicy, SidecarPolicy},
     schema_check::{self, Reporter, SchemaDialect, Violation},
@@ -33,6 +34,10 @@ pub(super) fn parse_policy(object: &Value) -> Result<SidecarPolicy, Vec<FieldErr
     let mut collector = ErrorCollector::default();
     collector.check_version_and_name(object, &crd);
     schema_check::check(schema, object, SchemaDialect::Kubernetes, &mut collector);
+    for path in empty_settings::find(object) {
+        collector
+            .add_error(&to_json_pointer(&path), "is empty, so it restricts nothing: set or remove this key");
+    }
     ensure_no_errors(collector.errors)?;
     // Prefer the deserializer's error message, because it is clearer than a regex mismatch. The deserializer
     // loses the field path inside settings that several types share, so take the path from the regex error

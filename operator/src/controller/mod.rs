@@ -43,6 +43,7 @@ mod apply;
 mod canary;
 mod conditions;
 mod config_writer;
+mod empty_settings;
 pub(crate) mod enforced;
 mod evict;
 pub mod lease;

@@ -19,6 +19,7 @@ use super::{
     FIELD_MANAGER,
     apply::is_namespace_terminating,
     conditions::{ConditionUpdates, build_conditions, transitions},
+    empty_settings::with_empty_settings,
     evict::{eviction_disabled_condition, replaced_condition},
     status_patch::{apply_status, object_reference},
 };
@@ -91,7 +92,7 @@ impl StatusWriter {
             observed_generation: Some(info.generation),
             conditions: build_conditions(
                 previous,
-                updates,
+                &with_empty_settings(updates, info),
                 replaced.as_ref(),
                 info.generation,
                 Timestamp::now(),

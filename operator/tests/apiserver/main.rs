@@ -9,6 +9,7 @@ mod certificates;
 mod chart;
 mod commands;
 mod controller;
+mod empty_settings;
 mod evictions;
 mod garbage_collection;
 mod identity;

@@ -3,7 +3,7 @@
 
 use std::{borrow::Cow, net::SocketAddr};
 
-use crds::config::SidecarConfig;
+use crds::{config::SidecarConfig, empty_settings};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -101,6 +101,7 @@ impl Validator {
         let mut warnings = findings.unknown_fields;
         warnings.extend(findings.unknown_security_fields.iter().cloned());
         warnings.extend(template_errors);
+        warnings.extend(warn_about_empty_settings(value));
         warnings.extend(routes::shadowed_matches(&config.http));
         warnings.extend(middleware::warn_about_unenforced_user_rate_limits(&config.http));
         if config.listeners().next().is_none()
@@ -119,6 +120,17 @@ impl Validator {
         }
         Ok(ValidatedConfig { config, warnings, unknown_security_fields: findings.unknown_security_fields })
     }
+}
+
+/// Applies the check for a policy's spec, whose security settings have the same paths.
+fn warn_about_empty_settings(config: Value) -> Vec<Problem> {
+    let paths = empty_settings::find(&Value::from_iter([("spec", config)]));
+    let fields = paths.iter().filter_map(|path| path.strip_prefix("spec."));
+    fields
+        .map(|field| {
+            Problem::for_field(field, "the key is empty, so it restricts nothing", "set or remove it")
+        })
+        .collect()
 }
 
 fn decode_config_file(bytes: &[u8]) -> Result<Cow<'_, str>, InvalidConfig> {
@@ -165,4 +177,24 @@ fn syntax_problem(error: &serde_yaml::Error) -> Problem {
 
 fn invalid_config(problems: Vec<Problem>) -> InvalidConfig {
     InvalidConfig { problems, warnings: Vec::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_security_setting_loads_with_warning() {
+        let text = "http:
+- name: web
+  port: 8000
+  authentication:
+  accessLog:
+  sites: [{name: main, backends: [{addresses: ['10.0.0.1:80']}]}]
+";
+        let validator = Validator::new(([127, 0, 0, 1], 15470).into());
+        let warnings = validator.validate(text.as_bytes()).unwrap().warnings;
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].to_string().contains("http[0].authentication: the key is empty"), "{warnings:?}");
+    }
 }

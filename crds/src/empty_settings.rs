@@ -1,0 +1,73 @@
+//! Security settings that a policy must not leave empty.
+//!
+//! A YAML key without a value is null, which counts as unset. For these settings, a wrong indentation or a
+//! missing template value would therefore remove a restriction unnoticed.
+
+use serde_json::Value;
+
+/// The settings that allow more when they are unset, by the path of their object. Paths pass through lists.
+pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 21] = [
+    ("spec", &["capture", "mesh"]),
+    ("spec.awsCredentials", &["sessionPolicy"]),
+    ("spec.defaults.http", &["maxBodySize", "rateLimits"]),
+    ("spec.http", &["authentication", "maxBodySize", "rateLimits", "tls", "trustedProxies"]),
+    ("spec.http.authentication", &["allow"]),
+    ("spec.http.authentication.allow", &["claims", "names"]),
+    ("spec.http.authentication.public", &["method", "path"]),
+    ("spec.http.authentication.public.path", &["value"]),
+    ("spec.http.sites", &["tls"]),
+    ("spec.http.sites.tls", &["caSecret", "identity"]),
+    ("spec.http.sites.tls.identity", &["accounts"]),
+    ("spec.http.tls", &["clientCa", "identity"]),
+    ("spec.mesh", &["allow", "mode"]),
+    ("spec.mesh.allow", &["ports"]),
+    ("spec.mesh.open", &["to"]),
+    ("spec.tcp", &["backendTls", "tls"]),
+    ("spec.tcp.backendTls", &["caSecret", "identity"]),
+    ("spec.tcp.backendTls.identity", &["accounts"]),
+    ("spec.tcp.health", &["tls"]),
+    ("spec.tcp.tls", &["clientCa", "identity"]),
+    ("spec.udp.health", &["tls"]),
+];
+
+/// Returns the paths, such as `spec.http[0].tls`, of the security settings that are null in `manifest`.
+pub fn find(manifest: &Value) -> Vec<String> {
+    find_still_unset(manifest, manifest)
+}
+
+/// Like [`find`], but omits the settings that the `current` policy has since set, and removed list items.
+pub fn find_still_unset(manifest: &Value, current: &Value) -> Vec<String> {
+    let mut found = Vec::new();
+    for (object, names) in SECURITY_SETTINGS {
+        for name in names {
+            let steps: Vec<&str> = object.split('.').chain([*name]).collect();
+            collect(manifest, current, &steps, "", &mut found);
+        }
+    }
+    found
+}
+
+fn collect(manifest: &Value, current: &Value, steps: &[&str], path: &str, found: &mut Vec<String>) {
+    match (manifest, steps) {
+        (Value::Null, []) if current.is_null() || current.as_array().is_some_and(Vec::is_empty) => {
+            found.push(path.trim_start_matches('.').to_owned());
+        }
+        (Value::Object(fields), [name, rest @ ..]) => {
+            if let Some(field) = fields.get(*name) {
+                collect(field, &current[name], rest, &format!("{path}.{name}"), found);
+            }
+        }
+        (Value::Array(items), [_, ..]) => {
+            for (index, item) in items.iter().enumerate() {
+                let current_item = match item.get("name") {
+                    Some(name) => current.as_array().into_iter().flatten().find(|item| item["name"] == *name),
+                    None => current.get(index),
+                };
+                if let Some(current_item) = current_item {
+                    collect(item, current_item, steps, &format!("{path}[{index}]"), found);
+                }
+            }
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,39 @@
+//! Reports security settings that the last `kubectl apply` left empty.
+//!
+//! The API server rejects them if it sees them. Client-side apply drops them first, and only its annotation
+//! shows what the manifest said.
+
+use crds::{empty_settings::find_still_unset, policy::SidecarPolicy};
+use kube::ResourceExt;
+use serde_json::Value;
+
+use super::conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates};
+use crate::index::PolicyInfo;
+
+const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// Returns `updates` with Enforced set to False if the policy has empty settings. The policy stays Ready.
+pub(super) fn with_empty_settings(updates: &ConditionUpdates, info: &PolicyInfo) -> ConditionUpdates {
+    let mut updates = updates.clone();
+    let paths = info.policy.as_deref().ok().and_then(find_in_last_applied).unwrap_or_default();
+    if paths.is_empty() {
+        return updates;
+    }
+    let message = format!(
+        "the last kubectl apply left {} empty, which restricts nothing: set or remove each key, and apply again",
+        paths.join(", ")
+    );
+    updates.enforced = Some(match updates.enforced.filter(|other| other.status == ConditionStatus::False) {
+        Some(other) => {
+            ConditionUpdate::new(other.status, other.reason, format!("{message}; {}", other.message))
+        }
+        None => ConditionUpdate::new(ConditionStatus::False, "EmptySetting", message),
+    });
+    updates
+}
+
+fn find_in_last_applied(policy: &SidecarPolicy) -> Option<Vec<String>> {
+    let text = policy.annotations().get(LAST_APPLIED_ANNOTATION).filter(|text| text.contains("null"))?;
+    let manifest: Value = serde_json::from_str(text).ok()?;
+    Some(find_still_unset(&manifest, &serde_json::to_value(policy).ok()?))
+}
