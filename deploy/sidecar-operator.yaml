@@ -101,17 +101,45 @@ spec:
           that are annotated sidecar.io/inject: "true".'
         properties:
           spec:
+            allOf:
+            - anyOf:
+              - properties:
+                  capture:
+                    enum:
+                    - 'any but empty: set or remove this key'
+              - not:
+                  properties:
+                    capture:
+                      not: {}
+            - anyOf:
+              - properties:
+                  mesh:
+                    enum:
+                    - 'any but empty: set or remove this key'
+              - not:
+                  properties:
+                    mesh:
+                      not: {}
             description: Configures the sidecar for opted-in pods in this namespace.
             properties:
               awsCredentials:
+                allOf:
+                - anyOf:
+                  - properties:
+                      sessionPolicy:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        sessionPolicy:
+                          not: {}
                 description: Temporary AWS or MinIO credentials for the pod's containers,
                   instead of static secrets.
                 nullable: true
                 properties:
                   audience:
                     default: sts.amazonaws.com
-                    description: Audience of the pod's ServiceAccount token. The IAM
-                      role must trust this audience.
+                    description: Audience of the pod's ServiceAccount token.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -122,13 +150,11 @@ spec:
                     properties:
                       key:
                         default: ca.crt
-                        description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
                         minLength: 1
                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                         type: string
                       name:
-                        description: Name of the Secret.
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -138,42 +164,35 @@ spec:
                     type: object
                   duration:
                     default: 1h
-                    description: |-
-                      Lifetime of the credentials, from 15m to 12h. They are renewed when three quarters of this time have
-                      passed.
+                    description: Lifetime of the credentials, from 15m to 12h.
                     maxLength: 32
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   region:
-                    description: |-
-                      Region of the application, such as `eu-central-1`, which selects the STS endpoint. In a pod,
-                      containers that set no region receive it as `AWS_REGION` and `AWS_DEFAULT_REGION`.
+                    description: Region of the application, such as `eu-central-1`,
+                      which selects the STS endpoint.
                     maxLength: 64
                     minLength: 1
                     nullable: true
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   roleArn:
-                    description: |-
-                      Role to assume, such as `arn:aws:iam::123456789012:role/orders`. Required by AWS, and by MinIO only if
-                      it uses a role policy.
+                    description: Role to assume, such as `arn:aws:iam::123456789012:role/orders`.
                     maxLength: 2048
                     minLength: 20
                     nullable: true
                     pattern: ^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:[0-9]*:role/[-A-Za-z0-9+=,.@_/]+$
                     type: string
                   sessionPolicy:
-                    description: |-
-                      JSON session policy that further restricts the role. The application gets only the permissions that
-                      both allow.
+                    description: JSON session policy that further restricts the role.
                     maxLength: 2048
                     minLength: 1
                     nullable: true
                     type: string
                   sts:
-                    description: |-
-                      URL of the STS that exchanges the pod's token for credentials, such as a VPC endpoint or MinIO.
-                      Defaults to the endpoint for `region` in the role's partition.
+                    description: URL of the STS that exchanges the pod's token for
+                      credentials, such as a VPC endpoint or MinIO. Defaults to the
+                      endpoint for `region` in the role's partition.
                     maxLength: 2048
                     nullable: true
                     pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
@@ -184,19 +203,21 @@ spec:
                   rule: duration(self.duration) >= duration('15m') && duration(self.duration)
                     <= duration('12h')
               capture:
-                description: |-
-                  How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file.
-                  Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses
-                  an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
+                description: How the sidecar intercepts traffic to Services. HostsFile
+                  adds their names to the pod's hosts file. Redirect installs kernel
+                  rules for their IPs, so the application can listen on the same ports;
+                  it uses an init container with the `NET_ADMIN` capability. Defaults
+                  to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect
+                nullable: true
                 type: string
               combine:
-                description: |-
-                  Adds this policy's listeners to selected pods whose sidecar is configured by another policy. On
-                  conflict, the other policy's listener wins. If every policy that selects a pod sets `combine`, the
-                  first one is the main policy.
+                description: Adds this policy's listeners to selected pods whose sidecar
+                  is configured by another policy. On conflict, the other policy's
+                  listener wins. If every policy that selects a pod sets `combine`,
+                  the first one is the main policy.
                 type: boolean
               files:
                 description: Configuration files that the sidecar keeps up to date,
@@ -204,16 +225,12 @@ spec:
                 nullable: true
                 properties:
                   items:
-                    description: |-
-                      The files to manage. Changes apply to running pods. However, a newly referenced ConfigMap, Secret or
-                      key is mounted only in new pods.
+                    description: The files to manage.
                     items:
-                      description: A managed file. Exactly one of `key`, `configMap`,
-                        `secret` and `template` must be set.
                       properties:
                         check:
-                          description: Format to validate the content against. Invalid
-                            content is rejected. Defaults to no validation.
+                          description: Format to validate the content against. Defaults
+                            to no validation.
                           enum:
                           - Json
                           - Yaml
@@ -226,13 +243,11 @@ spec:
                           nullable: true
                           properties:
                             key:
-                              description: Key that holds the content.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -243,7 +258,6 @@ spec:
                           type: object
                         key:
                           description: Key in the key-value store that holds the content.
-                            Any sidecar that shares the store can write it.
                           maxLength: 1024
                           minLength: 1
                           nullable: true
@@ -252,8 +266,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum content size. Larger content is rejected.
-                            Default: 1Mi.'
+                          description: 'Maximum content size. Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -261,26 +274,21 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         mode:
-                          description: |-
-                            File permissions, as a quoted string. Defaults to `"0644"`. In a pod, a mode that is not
-                            world-readable, such as `"0640"`, requires a `securityContext.fsGroup` that the application belongs
-                            to.
+                          description: File permissions, as a quoted string. Defaults
+                            to `"0644"`.
                           maxLength: 4
                           nullable: true
                           pattern: ^0[4-7][0-7]{2}$
                           type: string
                         path:
-                          description: |-
-                            Path of the file, relative to `mountPath` in a policy or `directory` in a configuration file. A
-                            trailing slash makes it a directory, with one file for each key-value store key that starts with
-                            `key`.
+                          description: Path of the file, relative to `mountPath` in
+                            a policy or `directory` in a configuration file.
                           maxLength: 200
                           pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
                           type: string
                         reload:
-                          description: |-
-                            How to notify the application when the file changes: by HTTP request or signal. If unset, the
-                            application must detect changes itself.
+                          description: 'How to notify the application when the file
+                            changes: by HTTP request or signal.'
                           nullable: true
                           properties:
                             method:
@@ -298,9 +306,8 @@ spec:
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
-                              description: |-
-                                Port on 127.0.0.1 to send the reload request to. The request is retried a few times until it gets a
-                                2xx status.
+                              description: Port on 127.0.0.1 to send the reload request
+                                to.
                               maximum: 65535
                               minimum: 1
                               nullable: true
@@ -313,9 +320,7 @@ spec:
                               nullable: true
                               type: string
                             signal:
-                              description: |-
-                                Signal to send. The process must run as the sidecar's user, which is 65532 in the sidecar image. A pod
-                                also requires `shareProcessNamespace: true`.
+                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -324,9 +329,8 @@ spec:
                               nullable: true
                               type: string
                             timeout:
-                              description: |-
-                                Timeout for the request, at least 1s. Defaults to `30s`. A timed-out request is not retried, since the
-                                application may still be loading.
+                              description: Timeout for the request, at least 1s. Defaults
+                                to `30s`.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -338,19 +342,15 @@ spec:
                             rule: has(self.port) != has(self.signal) && has(self.port)
                               == has(self.path) && has(self.signal) == has(self.process)
                         secret:
-                          description: |-
-                            Key of a Secret in the policy's namespace. The file stays in memory and is never written to the node's
-                            disk.
+                          description: Key of a Secret in the policy's namespace.
                           nullable: true
                           properties:
                             key:
-                              description: Key that holds the content.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -365,40 +365,31 @@ spec:
                           nullable: true
                           properties:
                             quietPeriod:
-                              description: |-
-                                Delays an update until no value has changed for this long, so that related changes take effect
-                                together. If values keep changing, the delay ends after four times this period. Disabled by default.
+                              description: Delays an update until no value has changed
+                                for this long, so that related changes take effect
+                                together.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             text:
-                              description: Jinja template. `{{ name }}` inserts a
-                                value, and `{{ (name | from_json).field }}` one of
-                                its fields.
+                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
-                              description: Template variables. The file is not updated
-                                while a variable without a `default` is missing.
+                              description: Template variables. See the policy reference.
                               items:
-                                description: A template variable. Exactly one source
-                                  must be set.
                                 properties:
                                   configMap:
-                                    description: Key of a ConfigMap in the policy's
-                                      namespace.
                                     nullable: true
                                     properties:
                                       key:
-                                        description: Key that holds the content.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
-                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -408,46 +399,33 @@ spec:
                                     - name
                                     type: object
                                   default:
-                                    description: Value to use while the source does
-                                      not exist.
                                     maxLength: 65536
                                     nullable: true
                                     type: string
                                   key:
-                                    description: Key in the key-value store that holds
-                                      the value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   name:
-                                    description: Variable name in the template.
                                     maxLength: 63
                                     minLength: 1
                                     pattern: ^[A-Za-z_][A-Za-z0-9_]*$
                                     type: string
                                   prefix:
-                                    description: Key prefix in the key-value store.
-                                      The variable is a sorted map from the rest of
-                                      each key to its value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   secret:
-                                    description: |-
-                                      Key of a Secret in the policy's namespace. The file stays in memory and is never written to the node's
-                                      disk.
                                     nullable: true
                                     properties:
                                       key:
-                                        description: Key that holds the content.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
-                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -509,9 +487,8 @@ spec:
                     type: string
                   startTimeout:
                     default: 30s
-                    description: |-
-                      How long startup waits for missing files; `0s` disables waiting. After that, the application starts
-                      without them and the sidecar reports them as missing.
+                    description: How long startup waits for missing files; `0s` disables
+                      waiting.
                     maxLength: 32
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
@@ -536,40 +513,78 @@ spec:
                 default: []
                 description: HTTP listeners that the sidecar opens for the application.
                 items:
-                  description: A local address on which the sidecar accepts HTTP requests,
-                    and the sites that serve them.
+                  allOf:
+                  - anyOf:
+                    - properties:
+                        authentication:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          authentication:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        maxBodySize:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          maxBodySize:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        rateLimits:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          rateLimits:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        tls:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          tls:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        trustedProxies:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          trustedProxies:
+                            not: {}
                   properties:
                     accessLog:
-                      description: Logs one line per request to standard output. Disabled
-                        by default.
+                      description: Logs one line per request to standard output.
                       nullable: true
                       properties:
                         errorsOnly:
-                          description: |-
-                            Logs only failures: a status of 400 or above, a missing or truncated response, or a failed check. If
-                            `statuses` is set, both filters apply.
+                          description: 'Logs only failures: a status of 400 or above,
+                            a missing or truncated response, or a failed check.'
                           type: boolean
                         format:
-                          description: |-
-                            Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                            have the same fields. Default: Json.
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         of:
-                          description: |-
-                            Events to log: requests, health checks or both. Health check entries have `kind: Check` and no client.
-                            Defaults to `Requests`.
+                          description: 'Events to log: requests, health checks or
+                            both. Defaults to `Requests`.'
                           enum:
                           - Requests
                           - Checks
                           - All
                           type: string
                         redact:
-                          description: |-
-                            Additional query parameters to redact, matched case-insensitively. Signatures, credentials, tokens,
-                            keys and passwords are always redacted.
+                          description: Additional query parameters to redact, matched
+                            case-insensitively.
                           items:
                             maxLength: 64
                             minLength: 1
@@ -578,22 +593,19 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         sampleOneIn:
-                          description: |-
-                            Logs one in this many requests, chosen at random. Health checks, local replies, and requests with no
-                            response or a status of 500 or above are always logged. Default: 1.
+                          description: 'Logs one in this many requests, chosen at
+                            random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
                         statuses:
-                          description: |-
-                            Logs only requests whose status matches one of these codes or ranges, such as `500-599`. This excludes
-                            requests without a response. Defaults to all requests.
+                          description: Logs only requests whose status matches one
+                            of these codes or ranges, such as `500-599`. Defaults
+                            to all requests.
                           items:
                             anyOf:
                             - {}
                             - {}
-                            description: A status code such as 200, or a range such
-                              as 200-299.
                             maxLength: 7
                             maximum: 599
                             minimum: 100
@@ -609,43 +621,58 @@ spec:
                               < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                       type: object
                     address:
-                      description: |-
-                        Address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
-                        also serves remote clients. `unix:/path` is a Unix socket; in a policy, it must be under one of
-                        `injection.volumeMounts`. Default: 127.0.0.1.
+                      description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
                       type: string
                     authentication:
-                      description: Authenticates and authorizes clients. If unset,
-                        all clients are allowed.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            allow:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              allow:
+                                not: {}
+                      description: Authenticates and authorizes clients.
                       nullable: true
                       properties:
                         allow:
-                          description: |-
-                            Authorization rules. To be allowed, an authenticated client must match at least one rule. Defaults to
-                            all authenticated clients.
+                          description: Authorization rules. Defaults to all authenticated
+                            clients.
                           items:
-                            description: Allows clients that match one of the names
-                              and all of the claims.
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  claims:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    claims:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  names:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    names:
+                                      not: {}
                             properties:
                               claims:
-                                description: Claims that must all match. Clients without
-                                  a token never match.
+                                description: Claims that must all match. See the policy
+                                  reference.
                                 items:
-                                  description: A claim that the token must have.
                                   properties:
                                     claim:
-                                      description: Claim name, such as `groups`. `a.b`
-                                        selects a nested claim unless a claim has
-                                        that exact name.
                                       maxLength: 256
                                       minLength: 1
                                       type: string
                                     values:
-                                      description: |-
-                                        The claim must equal one of these values, or be a list that contains one. `scope` and `scp` may be
-                                        space-separated. A leading or trailing `*` is a wildcard, as in `*@example.com`.
                                       items:
                                         maxLength: 512
                                         minLength: 1
@@ -659,18 +686,20 @@ spec:
                                   - values
                                   type: object
                                 maxItems: 8
+                                nullable: true
                                 type: array
                                 x-kubernetes-list-type: atomic
                               names:
-                                description: |-
-                                  Client names to allow: API key or Basic user names, token subjects (`sub`), or certificate common
-                                  names, DNS names, URIs and email addresses. A leading or trailing `*` is a wildcard, as in
-                                  `spiffe://example.org/ns/analytics/*`. Defaults to any name.
+                                description: 'Client names to allow: API key or Basic
+                                  user names, token subjects (`sub`), or certificate
+                                  common names, DNS names, URIs and email addresses.
+                                  Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
                                   type: string
                                 maxItems: 64
+                                nullable: true
                                 type: array
                                 x-kubernetes-list-type: atomic
                             type: object
@@ -679,6 +708,7 @@ spec:
                               rule: (has(self.names) && size(self.names) > 0) || (has(self.claims)
                                 && size(self.claims) > 0)
                           maxItems: 16
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         apiKeys:
@@ -686,27 +716,22 @@ spec:
                           nullable: true
                           properties:
                             header:
-                              description: 'Header that carries the API key. In the
-                                Authorization header, a `Bearer` prefix is allowed.
-                                Default: X-Api-Key.'
+                              description: 'Header that carries the API key. Default:
+                                X-Api-Key.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             secret:
-                              description: |-
-                                Secret with one client per line: a name, a space, and an API key of at least 16 characters. Changes
-                                take effect within about a minute.
+                              description: 'Secret with one client per line: a name,
+                                a space, and an API key of at least 16 characters.'
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the API
-                                    keys. Default: keys.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -722,19 +747,16 @@ spec:
                           nullable: true
                           properties:
                             secret:
-                              description: |-
-                                Secret in `htpasswd -B` format, with one user per line: a name, a colon, and a bcrypt password hash.
-                                Changes take effect within about a minute.
+                              description: 'Secret in `htpasswd -B` format, with one
+                                user per line: a name, a colon, and a bcrypt password
+                                hash.'
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the htpasswd
-                                    data. Default: auth.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -746,9 +768,9 @@ spec:
                           - secret
                           type: object
                         clientCertificates:
-                          description: |-
-                            Authenticates clients by a certificate verified against the listener's `tls.clientCa`, or by their
-                            identity if the listener sets `tls.identity`. Default: false.
+                          description: 'Authenticates clients by a certificate verified
+                            against the listener''s `tls.clientCa`, or by their identity
+                            if the listener sets `tls.identity`. Default: false.'
                           type: boolean
                         external:
                           description: Sends requests that no other method authenticated
@@ -756,9 +778,8 @@ spec:
                           nullable: true
                           properties:
                             responseHeaders:
-                              description: |-
-                                Response headers to copy from the service to the backend request. Client headers with these names are
-                                always removed. The first header identifies the client for rate limits and traffic splits.
+                              description: Response headers to copy from the service
+                                to the backend request.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -769,32 +790,25 @@ spec:
                               x-kubernetes-list-type: atomic
                             timeout:
                               description: 'Timeout for the service''s response, at
-                                most 1m. Requests get 503 if it expires. Default:
-                                5s.'
+                                most 1m. Default: 5s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: |-
-                                TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                image).
+                              description: TLS settings for an HTTPS URL. Defaults
+                                to the system trust store (the Mozilla root CAs in
+                                the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -803,13 +817,9 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -818,19 +828,10 @@ spec:
                                   - name
                                   type: object
                                 identity:
-                                  description: |-
-                                    Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                    only in a site's `tls` and a TCP listener's backendTls.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: |-
-                                        ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                        in the Services' namespaces. Required for `addresses` and `dns` backends.
                                       items:
-                                        description: A ServiceAccount as NAMESPACE/NAME,
-                                          such as shop/web, or shop/* for a whole
-                                          namespace.
                                         maxLength: 317
                                         pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                         type: string
@@ -841,26 +842,18 @@ spec:
                                       x-kubernetes-list-type: atomic
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. For testing
-                                    only. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: |-
-                                    Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                    `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -906,7 +899,6 @@ spec:
                               description: Accepted signature algorithms. Defaults
                                 to all supported algorithms.
                               items:
-                                description: The supported asymmetric signature algorithms.
                                 enum:
                                 - RS256
                                 - RS384
@@ -924,7 +916,6 @@ spec:
                               x-kubernetes-list-type: atomic
                             audiences:
                               description: Accepted values of the token's `aud` claim.
-                                If unset, only tokens without an audience are valid.
                               items:
                                 maxLength: 512
                                 minLength: 1
@@ -934,16 +925,10 @@ spec:
                               x-kubernetes-list-type: atomic
                             claimHeaders:
                               description: Claims to forward to the backend as headers.
-                                Client headers with these names are always removed.
                               items:
-                                description: A claim and the header that forwards
-                                  it to the backend.
                                 properties:
                                   claim:
-                                    description: |-
-                                      Claim name, such as `sub`. `a.b` selects a nested claim unless a claim has that exact name. Strings,
-                                      numbers, booleans and lists of them (comma-separated) are forwarded. If the claim is missing, no
-                                      header is set.
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
@@ -965,9 +950,8 @@ spec:
                                 Default: true.'
                               type: boolean
                             header:
-                              description: |-
-                                Header that carries the token. The `Bearer` prefix is required in the Authorization header and
-                                optional in other headers. Default: Authorization.
+                              description: 'Header that carries the token. Default:
+                                Authorization.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -978,28 +962,22 @@ spec:
                               minLength: 1
                               type: string
                             jwks:
-                              description: The issuer's signing keys.
+                              description: The issuer's signing keys. See the policy
+                                reference.
                               properties:
                                 refresh:
-                                  description: 'Interval between fetches of `url`,
-                                    from 10s to 24h. Default: 5m.'
                                   maxLength: 32
                                   pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                   type: string
                                 secret:
-                                  description: Secret with the key set. Changes take
-                                    effect within about a minute.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        JSON key set. Default: jwks.json.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1008,26 +986,17 @@ spec:
                                   - name
                                   type: object
                                 tls:
-                                  description: |-
-                                    TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                    image).
                                   nullable: true
                                   properties:
                                     caSecret:
-                                      description: Secret with the CA certificates
-                                        used to verify the server. Defaults to the
-                                        Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
-                                          description: 'Key in the Secret that holds
-                                            the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                           type: string
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1036,13 +1005,9 @@ spec:
                                       - name
                                       type: object
                                     clientCertificateSecret:
-                                      description: Secret of type `kubernetes.io/tls`
-                                        with a client certificate, for servers that
-                                        require one.
                                       nullable: true
                                       properties:
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1051,19 +1016,10 @@ spec:
                                       - name
                                       type: object
                                     identity:
-                                      description: |-
-                                        Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                        only in a site's `tls` and a TCP listener's backendTls.
                                       nullable: true
                                       properties:
                                         accounts:
-                                          description: |-
-                                            ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                            in the Services' namespaces. Required for `addresses` and `dns` backends.
                                           items:
-                                            description: A ServiceAccount as NAMESPACE/NAME,
-                                              such as shop/web, or shop/* for a whole
-                                              namespace.
                                             maxLength: 317
                                             pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                             type: string
@@ -1074,28 +1030,18 @@ spec:
                                           x-kubernetes-list-type: atomic
                                       type: object
                                     insecureSkipVerify:
-                                      description: 'Disables server verification,
-                                        so anyone on the path can read and modify
-                                        traffic. For testing only. Default: false.'
                                       type: boolean
                                     maxVersion:
-                                      description: Maximum TLS version. Defaults to
-                                        `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
-                                      description: Minimum TLS version. Defaults to
-                                        `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
-                                      description: |-
-                                        Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                        `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -1116,10 +1062,6 @@ spec:
                                       || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                                       ? self.insecureSkipVerify : false))'
                                 url:
-                                  description: |-
-                                    URL of the key set. It is fetched at startup, every `refresh`, and at most every 10s when a token has
-                                    an unknown key ID. Requests with a token get 503 until the first fetch succeeds. If later fetches
-                                    fail, the last valid set is kept indefinitely.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
@@ -1139,7 +1081,7 @@ spec:
                                   ? self.refresh : ''5m'')) <= duration(''24h'')'
                             leeway:
                               description: 'Allowed clock skew between the issuer
-                                and the sidecar. At most 10m. Default: 30s.'
+                                and the sidecar. Default: 30s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
@@ -1169,21 +1111,15 @@ spec:
                               x-kubernetes-list-type: atomic
                             authorizationParameters:
                               description: Additional parameters of the authorization
-                                request, such as `prompt` or `audience`.
+                                request, such as `prompt` or `audience`. See the policy
+                                reference.
                               items:
-                                description: A query parameter of the authorization
-                                  request.
                                 properties:
                                   name:
-                                    description: Name of the parameter. It must not
-                                      be one that the sidecar sets, such as `scope`
-                                      or `state`.
                                     maxLength: 64
                                     minLength: 1
                                     type: string
                                   value:
-                                    description: Value of the parameter, without URL
-                                      encoding.
                                     maxLength: 1024
                                     type: string
                                 required:
@@ -1196,12 +1132,10 @@ spec:
                             bearerTokens:
                               description: Accepts a JWT in Authorization in place
                                 of a session, with the same identity headers and `allow`
-                                rules.
+                                rules. See the policy reference.
                               nullable: true
                               properties:
                                 audiences:
-                                  description: Audiences to accept in the issuer's
-                                    tokens, in addition to the client ID.
                                   items:
                                     maxLength: 256
                                     minLength: 1
@@ -1210,19 +1144,13 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 extraIssuers:
-                                  description: Other issuers whose tokens are accepted.
                                   items:
-                                    description: An additional issuer of bearer tokens.
                                     properties:
                                       audience:
-                                        description: Audience that the issuer's tokens
-                                          must have.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       issuer:
-                                        description: Issuer URL. Its keys are located
-                                          by discovery, or else at `/.well-known/jwks.json`.
                                         maxLength: 2048
                                         pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                         type: string
@@ -1235,23 +1163,17 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             claimHeaders:
-                              description: |-
-                                Claims to forward to the backend as headers, in addition to X-Forwarded-User (the `sub` claim),
-                                -Email, -Groups and -Preferred-Username. Client headers with these names are always removed.
+                              description: Claims to forward to the backend as headers,
+                                in addition to X-Forwarded-User (the `sub` claim),
+                                -Email, -Groups and -Preferred-Username. Fields as
+                                in spec.http.authentication.jwt.claimHeaders.
                               items:
-                                description: A claim and the header that forwards
-                                  it to the backend.
                                 properties:
                                   claim:
-                                    description: |-
-                                      Claim name, such as `sub`. `a.b` selects a nested claim unless a claim has that exact name. Strings,
-                                      numbers, booleans and lists of them (comma-separated) are forwarded. If the claim is missing, no
-                                      header is set.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
-                                    description: Name of the header.
                                     maxLength: 128
                                     minLength: 1
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -1264,14 +1186,10 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             clientSecret:
-                              description: |-
-                                Secret with the keys `client-id`, `client-secret` and `cookie-secret`. The issuer assigns the first
-                                two. `cookie-secret` encrypts sessions and must be at least 16 characters long (`openssl rand -hex
-                                32`). To rotate it, add the new secret on a line above the old one. Changes take effect within about a
-                                minute.
+                              description: Secret with the keys `client-id`, `client-secret`
+                                and `cookie-secret`.
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1280,56 +1198,46 @@ spec:
                               - name
                               type: object
                             cookieDomain:
-                              description: |-
-                                Domain whose hosts share the session, such as example.com. Defaults to the host where the user logged
-                                in.
+                              description: Domain whose hosts share the session, such
+                                as example.com. Defaults to the host where the user
+                                logged in.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                               type: string
                             emailClaim:
-                              description: |-
-                                Claim that holds the user's email address. Headers and `allow` rules see it as `email`. Only the
-                                standard claim is checked against `email_verified`. Defaults to `email`.
+                              description: Claim that holds the user's email address.
+                                Defaults to `email`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             endpoints:
-                              description: |-
-                                Overrides the discovered endpoints, for an issuer that browsers and pods reach at different addresses.
-                                Discovery is skipped if `authorization`, `token` and `jwks` are all set.
+                              description: Overrides the discovered endpoints, for
+                                an issuer that browsers and pods reach at different
+                                addresses. See the policy reference.
                               properties:
                                 authorization:
-                                  description: Authorization endpoint, which browsers
-                                    open to log in.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 endSession:
-                                  description: Logout endpoint, which browsers open
-                                    to sign out.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 jwks:
-                                  description: Key set for verifying tokens, which
-                                    the sidecar fetches.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 token:
-                                  description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 userInfo:
-                                  description: UserInfo endpoint, which the sidecar
-                                    calls for claims that the ID token lacks.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
@@ -1344,17 +1252,15 @@ spec:
                                 a `Bearer` token in Authorization.
                               type: boolean
                             groupsClaim:
-                              description: |-
-                                Claim that holds the user's groups. Headers and `allow` rules see it as `groups`. `a.b` selects a
-                                nested claim. Defaults to `groups`.
+                              description: Claim that holds the user's groups. Defaults
+                                to `groups`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             issuer:
-                              description: |-
-                                Issuer URL, exactly as the issuer reports it. Used for discovery at
-                                `/.well-known/openid-configuration`.
+                              description: Issuer URL, exactly as the issuer reports
+                                it.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
@@ -1367,13 +1273,9 @@ spec:
                               pattern: ^(/[A-Za-z0-9._~-]+)+$
                               type: string
                             redirectHosts:
-                              description: |-
-                                Additional hosts allowed as redirect targets after login or sign-out. `*.example.com` matches
-                                subdomains. Append `:8443` for a specific port, or `:*` for any.
+                              description: Additional hosts allowed as redirect targets
+                                after login or sign-out.
                               items:
-                                description: A host such as a.example.com, *.example.com
-                                  for subdomains, a.example.com:8443, or a.example.com:*
-                                  for any port.
                                 maxLength: 253
                                 pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
                                 type: string
@@ -1381,25 +1283,23 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             redirectUrl:
-                              description: |-
-                                URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
-                                Set it if a proxy in front rewrites the host or strips a path prefix.
+                              description: URL that the issuer redirects to after
+                                login. Defaults to `/oauth2/callback` on the request's
+                                host.
                               maxLength: 2048
                               nullable: true
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
                             refresh:
-                              description: |-
-                                Interval at which the session and its claims are refreshed with the issuer, from 1m to 8760h. Disabled
-                                by default.
+                              description: Interval at which the session and its claims
+                                are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             scopes:
-                              description: |-
-                                Scopes to request. Defaults to `[openid, email, profile]`. Many issuers require `offline_access` for
-                                `refresh`.
+                              description: Scopes to request. Defaults to `[openid,
+                                email, profile]`.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -1415,26 +1315,20 @@ spec:
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: |-
-                                TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the
-                                sidecar image).
+                              description: TLS settings for an HTTPS issuer. Defaults
+                                to the system trust store (the Mozilla root CAs in
+                                the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1443,13 +1337,9 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1458,19 +1348,10 @@ spec:
                                   - name
                                   type: object
                                 identity:
-                                  description: |-
-                                    Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                    only in a site's `tls` and a TCP listener's backendTls.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: |-
-                                        ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                        in the Services' namespaces. Required for `addresses` and `dns` backends.
                                       items:
-                                        description: A ServiceAccount as NAMESPACE/NAME,
-                                          such as shop/web, or shop/* for a whole
-                                          namespace.
                                         maxLength: 317
                                         pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                         type: string
@@ -1481,26 +1362,18 @@ spec:
                                       x-kubernetes-list-type: atomic
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. For testing
-                                    only. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: |-
-                                    Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                    `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -1541,11 +1414,27 @@ spec:
                               && (!has(self.refresh) || (duration(self.refresh) >=
                               duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
                         public:
-                          description: |-
-                            Requests that match any entry skip authentication. A request with an ambiguous path, such as one
-                            containing `//` or `%2F`, never matches.
+                          description: Requests that match any entry skip authentication.
                           items:
-                            description: Matches requests by path and method.
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  method:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    method:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  path:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    path:
+                                      not: {}
                             properties:
                               method:
                                 description: Method to match, in uppercase. Defaults
@@ -1564,23 +1453,30 @@ spec:
                                 nullable: true
                                 type: string
                               path:
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      value:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        value:
+                                          not: {}
                                 description: Path to match, without the query. Defaults
-                                  to any path.
+                                  to any path. See the policy reference.
+                                nullable: true
                                 properties:
                                   type:
-                                    description: |-
-                                      How to compare the path. PathPrefix matches whole segments, so `/v2` matches `/v2/a` but not `/v2a`.
-                                      Exact matches only this path. RegularExpression must match the entire path. Defaults to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
-                                    description: Path or regular expression to match.
-                                      Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
+                                    nullable: true
                                     type: string
                                 type: object
                                 x-kubernetes-validations:
@@ -1627,9 +1523,7 @@ spec:
                         rule: has(self.jwt) || has(self.oidc) || !has(self.allow)
                           || self.allow.all(rule, !has(rule.claims))
                     backendLimits:
-                      description: |-
-                        Concurrency limits per backend, for this sidecar. A backend at its limit is skipped. If all backends
-                        are full, requests immediately get 503 with Retry-After.
+                      description: Concurrency limits per backend, for this sidecar.
                       properties:
                         maxConnections:
                           description: Maximum open connections per backend, including
@@ -1639,9 +1533,9 @@ spec:
                           nullable: true
                           type: integer
                         maxPending:
-                          description: |-
-                            Per-backend limit on connections being established, and on requests waiting for those connections.
-                            Defaults to unlimited.
+                          description: Per-backend limit on connections being established,
+                            and on requests waiting for those connections. Defaults
+                            to unlimited.
                           maximum: 1000000
                           minimum: 1
                           nullable: true
@@ -1655,12 +1549,7 @@ spec:
                           type: integer
                       type: object
                     balance:
-                      description: |-
-                        Load balancing algorithm. LeastRequest picks two random backends and uses the one with fewer in-flight
-                        requests. PeakEwma also weights that count by recent latency. RoundRobin rotates through backends.
-                        Random picks a backend at random. HeaderHash hashes the value of `hashHeader` (sticky sessions) and
-                        uses LeastRequest if the header is missing. PathHash hashes the path without its query, which suits
-                        backends that are caches. Default: LeastRequest.
+                      description: 'Load balancing algorithm. Default: LeastRequest.'
                       enum:
                       - LeastRequest
                       - PeakEwma
@@ -1670,22 +1559,18 @@ spec:
                       - PathHash
                       type: string
                     cache:
-                      description: |-
-                        Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. Normally, each
-                        request still goes to a backend for authorization and revalidation.
+                      description: Caches responses on local disk, in a nearby S3
+                        bucket, or both.
                       nullable: true
                       properties:
                         addressing:
-                          description: |-
-                            Bucket addressing style. Path, which most services accept, puts the bucket in the path. VirtualHost
-                            uses `BUCKET.HOST`. Defaults to `Path`.
+                          description: Bucket addressing style. Defaults to `Path`.
                           enum:
                           - Path
                           - VirtualHost
                           type: string
                         bucket:
-                          description: Name of an existing bucket in the store. Required
-                            with `endpoint`.
+                          description: Name of an existing bucket in the store.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9][-.a-z0-9]{1,61}[a-z0-9]$
@@ -1696,14 +1581,11 @@ spec:
                           nullable: true
                           properties:
                             key:
-                              description: 'Key in the Secret that holds the PEM certificates.
-                                Default: ca.crt.'
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1716,8 +1598,7 @@ spec:
                           - {}
                           - {}
                           description: 'Maximum total size of responses in the bucket.
-                            The least recently read responses are evicted first. Default:
-                            100Gi.'
+                            Default: 100Gi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -1725,14 +1606,10 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         credentialsSecret:
-                          description: |-
-                            Secret with the bucket's credentials. `sealKey` encrypts cached responses and must be at least 16
-                            random bytes (`openssl rand -base64 32`); if it is missing, nothing is cached. `accessKey` and
-                            `secretKey` authenticate to the store; if they are missing, the pod's web identity is used.
+                          description: Secret with the bucket's credentials.
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1751,9 +1628,9 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: |-
-                            Memory for responses being written to the disk, and again for those being written to the bucket. A
-                            response is not cached if it is written too slowly. Default: 32Mi.
+                          description: 'Memory for responses being written to the
+                            disk, and again for those being written to the bucket.
+                            Default: 32Mi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -1761,26 +1638,23 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         kmsObjects:
-                          description: |-
-                            How to handle KMS-encrypted objects. Bypass does not cache them, because S3 may confirm a cached copy
-                            even for a client that cannot decrypt it. Allow caches them and serves them to any client that may
-                            read the object. Defaults to `Bypass`.
+                          description: How to handle KMS-encrypted objects. Defaults
+                            to `Bypass`.
                           enum:
                           - Bypass
                           - Allow
                           type: string
                         local:
                           description: The cache on local disk, whose files are not
-                            encrypted. It is always enabled unless `bucket` is set.
+                            encrypted.
                           nullable: true
                           properties:
                             capacity:
                               anyOf:
                               - {}
                               - {}
-                              description: |-
-                                Maximum disk space, at least 1Mi. Responses larger than half of it are not stored. 0 disables the disk
-                                tier. Default: 1Gi.
+                              description: 'Maximum disk space, at least 1Mi. Default:
+                                1Gi.'
                               maxLength: 24
                               maximum: 999999999
                               minimum: 0
@@ -1788,9 +1662,7 @@ spec:
                               pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                               x-kubernetes-int-or-string: true
                             directory:
-                              description: |-
-                                Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and an
-                                emptyDir is used if unset. In a file, unset selects `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
+                              description: Directory for the cache's files.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
@@ -1801,7 +1673,7 @@ spec:
                           - {}
                           - {}
                           description: 'Maximum size of a response in the bucket.
-                            At most 4Gi. Default: 4Gi.'
+                            Default: 4Gi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -1813,7 +1685,6 @@ spec:
                           - {}
                           - {}
                           description: 'Minimum size of a response in the bucket.
-                            Smaller responses would not be served faster from there.
                             Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
@@ -1822,14 +1693,9 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         publicPrefixes:
-                          description: |-
-                            Path prefixes, `/PATH` or `HOST/PATH`, that all clients may read. Fresh responses (per Cache-Control
-                            or Expires) under these prefixes are served without revalidation. Stale responses are served while no
-                            backend is responding. A prefix without a host applies only to requests for an IP address or
-                            localhost.
+                          description: Path prefixes, `/PATH` or `HOST/PATH`, that
+                            all clients may read.
                           items:
-                            description: A path prefix with an optional host, such
-                              as /public/ or assets.example.com/.
                             maxLength: 1024
                             pattern: ^([A-Za-z0-9][-A-Za-z0-9.]*)?/[^?#\s]*$
                             type: string
@@ -1842,10 +1708,9 @@ spec:
                           minLength: 1
                           type: string
                         revalidateAfter:
-                          description: |-
-                            Time for which a client that a backend has allowed to read an object gets hits without another request
-                            to a backend. Signatures are not verified during this time, so the listener must be on a loopback
-                            address or a Unix socket, or all sites must have `awsSigv4`. At most 1h. Defaults to `0s`.
+                          description: Time for which a client that a backend has
+                            allowed to read an object gets hits without another request
+                            to a backend. Defaults to `0s`.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -1872,17 +1737,16 @@ spec:
                         rule: has(self.endpoint) == has(self.bucket) && has(self.bucket)
                           == has(self.credentialsSecret)
                     downAnswer:
-                      description: |-
-                        Response sent when no backend can serve a request. Text is a 502, 503 or 504 with a plain-text
-                        explanation. BackendDown is a 502 with an S3 XML error and `Retry-After: 120`, as in MinIO's sidekick. Default: Text.
+                      description: 'Response sent when no backend can serve a request.
+                        Default: Text.'
                       enum:
                       - Text
                       - BackendDown
                       type: string
                     forwardedHeaders:
-                      description: |-
-                        Appends the client address to X-Forwarded-For, and sets X-Real-IP, X-Forwarded-Host and
-                        X-Forwarded-Proto if missing. For loopback clients such as the application, the pod IP is used. Default: false.
+                      description: 'Appends the client address to X-Forwarded-For,
+                        and sets X-Real-IP, X-Forwarded-Host and X-Forwarded-Proto
+                        if missing. Default: false.'
                       type: boolean
                     hashHeader:
                       description: 'Header to hash with `balance: HeaderHash`, such
@@ -1897,9 +1761,7 @@ spec:
                         Defaults to a TCP connect every 5s.
                       properties:
                         enabled:
-                          description: |-
-                            Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
-                            requests (see outlierDetection). Defaults to `true`.
+                          description: Enables active health checks. Defaults to `true`.
                           type: boolean
                         expectedStatuses:
                           description: 'Status codes that count as healthy, each a
@@ -1908,8 +1770,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A status code such as 200, or a range such
-                              as 200-299.
                             maxLength: 7
                             maximum: 599
                             minimum: 100
@@ -1926,12 +1786,10 @@ spec:
                               < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                         followRedirects:
                           description: Follows up to 10 redirects to the same backend.
-                            A redirect to another host counts as success.
                           type: boolean
                         grpc:
-                          description: |-
-                            Checks the gRPC health service (`grpc.health.v1`) instead of `path`. The backend must report
-                            `SERVING`. Always uses HTTP/2.
+                          description: Checks the gRPC health service (`grpc.health.v1`)
+                            instead of `path`.
                           nullable: true
                           properties:
                             service:
@@ -1961,9 +1819,7 @@ spec:
                             name as the Host header instead of its address.
                           type: boolean
                         initial:
-                          description: |-
-                            State of a backend before its first check. Up lets it receive requests, which avoids an outage at
-                            startup. With Down, it gets none, and requests with no other backend wait up to 1s for the check.
+                          description: State of a backend before its first check.
                             Defaults to `Up`.
                           enum:
                           - Up
@@ -1990,19 +1846,17 @@ spec:
                           pattern: ^/[!-~]*$
                           type: string
                         optimistic:
-                          description: |-
-                            Skips periodic checks while a backend is healthy, and checks it only after a failed request. Backends
-                            that are down are still checked. Default: false.
+                          description: 'Skips periodic checks while a backend is healthy,
+                            and checks it only after a failed request. Default: false.'
                           type: boolean
                         panic:
-                          description: |-
-                            Panic mode: if no site has a healthy backend, uses backends of the last site that fail checks but
-                            accept connections. This prevents an outage when load makes all checks fail. Default: true.
+                          description: 'Panic mode: if no site has a healthy backend,
+                            uses backends of the last site that fail checks but accept
+                            connections. Default: true.'
                           type: boolean
                         path:
-                          description: |-
-                            Path for an HTTP GET, which must return one of `expectedStatuses`. If unset, the check only opens a
-                            TCP connection.
+                          description: Path for an HTTP GET, which must return one
+                            of `expectedStatuses`.
                           maxLength: 1024
                           minLength: 1
                           nullable: true
@@ -2036,10 +1890,8 @@ spec:
                         rule: 'has(self.path) ? !has(self.grpc) : !has(self.lastSitePath)
                           && (has(self.grpc) || !has(self.host))'
                     hostnames:
-                      description: |-
-                        Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
-                        resolves to this listener, so its other ports work only if other listeners serve them. Use one
-                        listener per name.
+                      description: Intercepts traffic to an external host such as
+                        `db.example.com` on `port`.
                       items:
                         maxLength: 253
                         minLength: 1
@@ -2057,14 +1909,12 @@ spec:
                           be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     http2:
-                      description: |-
-                        Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends.
-                        Changes apply to new connections.
+                      description: Stream limits, flow-control windows and keepalive
+                        of HTTP/2 connections, from clients and to backends.
                       properties:
                         backendMaxConcurrentStreams:
-                          description: |-
-                            Maximum concurrent streams per backend connection before another is opened. A lower limit announced by
-                            the backend takes precedence. Defaults to `100`.
+                          description: Maximum concurrent streams per backend connection
+                            before another is opened. Defaults to `100`.
                           maximum: 65536
                           minimum: 1
                           nullable: true
@@ -2089,10 +1939,9 @@ spec:
                           nullable: true
                           type: integer
                         pingInterval:
-                          description: |-
-                            Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this
-                            long; at least 1s. gRPC servers reject intervals below 5m unless they are configured to allow them.
-                            Disabled by default.
+                          description: Sends a keepalive PING on a backend connection
+                            that has calls in flight and has been silent for this
+                            long; at least 1s.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -2108,9 +1957,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: |-
-                            Stream receive window on client and backend connections, from 64Ki to 1Gi. Uploads start with at most
-                            1Mi. The window shrinks while slow readers cause buffering. Defaults to `4Mi`.
+                          description: Stream receive window on client and backend
+                            connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -2139,10 +1987,8 @@ spec:
                       anyOf:
                       - {}
                       - {}
-                      description: |-
-                        Maximum request body size, such as `10Mi`; 0 allows no body. A larger body gets 413. The request is
-                        rejected immediately if Content-Length exceeds the limit, and is otherwise aborted mid-stream.
-                        Defaults to unlimited.
+                      description: Maximum request body size, such as `10Mi`; 0 allows
+                        no body. Defaults to unlimited.
                       maxLength: 24
                       maximum: 999999999
                       minimum: 0
@@ -2156,35 +2002,29 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     onClientClose:
-                      description: |-
-                        How to handle a request whose client has half-closed the connection. Answer sends the response, for
-                        clients that half-close to end their requests. Cancel aborts the request, which saves backend work if
-                        the client has disconnected. Default: Answer.
+                      description: 'How to handle a request whose client has half-closed
+                        the connection. Default: Answer.'
                       enum:
                       - Answer
                       - Cancel
                       type: string
                     outlierDetection:
-                      description: |-
-                        Passive health checks. Temporarily ejects a backend after consecutive failures while others in its
-                        site succeed.
+                      description: Passive health checks.
                       properties:
                         baseEjectionTime:
-                          description: 'Duration of the first ejection. Each consecutive
-                            ejection is longer by this amount. Default: 30s.'
+                          description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         consecutiveErrors:
                           description: 'Number of consecutive failures that eject
-                            a backend. 0 disables ejection. Default: 5.'
+                            a backend. Default: 5.'
                           maximum: 1000
                           minimum: 0
                           type: integer
                         maxEjectedPercent:
-                          description: |-
-                            Maximum percentage of a site's usable backends that can be ejected, rounded down. For example, 50
-                            allows one ejection among two or three backends. The last backend of the last site is never ejected. Default: 50.
+                          description: 'Maximum percentage of a site''s usable backends
+                            that can be ejected, rounded down. Default: 50.'
                           maximum: 100
                           minimum: 0
                           type: integer
@@ -2203,9 +2043,7 @@ spec:
                           ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
                           ? self.maxEjectionTime : ''5m''))'
                     port:
-                      description: |-
-                        Port to listen on. Omit it for a Unix socket, and in a policy if `service` is set. Port 15470 is
-                        reserved.
+                      description: Port to listen on.
                       maximum: 65535
                       minimum: 1
                       nullable: true
@@ -2215,22 +2053,16 @@ spec:
                           /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     proxyProtocol:
-                      description: PROXY protocol settings. Load balancers use this
-                        protocol to pass on the client address.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
-                          description: |-
-                            Requires a PROXY protocol v1 or v2 header and closes connections without one. The client address in
-                            the header is trusted if the sender is in trustedProxies. If trustedProxies is unset, any client can
-                            claim any address.
+                          description: Requires a PROXY protocol v1 or v2 header and
+                            closes connections without one.
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits. A request that exceeds any
-                        of them gets 429.
+                      description: Request rate limits.
                       items:
-                        description: Limits the request rate, responding with 429
-                          to excess requests. Each sidecar counts independently.
                         properties:
                           burst:
                             description: Maximum burst of requests after an idle period.
@@ -2240,9 +2072,8 @@ spec:
                             nullable: true
                             type: integer
                           header:
-                            description: |-
-                              Header that groups requests when `scope` is `Header`, such as `X-Tenant`. Requests that lack the
-                              header form one group.
+                            description: Header that groups requests when `scope`
+                              is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             minLength: 1
                             nullable: true
@@ -2250,13 +2081,13 @@ spec:
                             type: string
                           name:
                             description: Name of the limit in responses, metrics and
-                              errors. Unique within the listener.
+                              errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           per:
-                            description: 'Period that `requests` applies to. At most
-                              24h. Default: 1s.'
+                            description: 'Period that `requests` applies to. Default:
+                              1s.'
                             maxLength: 32
                             pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                             type: string
@@ -2267,10 +2098,7 @@ spec:
                             minimum: 1
                             type: integer
                           scope:
-                            description: |-
-                              How requests are grouped. Listener: all requests together. Client: per client address, or IPv6 /64.
-                              Header: per header value. User: per authenticated client name. A sidecar tracks about 16,000 groups at
-                              a time. Default: Listener.
+                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -2293,27 +2121,25 @@ spec:
                           rule: 'duration((has(self.per) ? self.per : ''1s'')) > duration(''0s'')
                             && duration((has(self.per) ? self.per : ''1s'')) <= duration(''24h'')'
                       maxItems: 8
+                      nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
                       - name
                       x-kubernetes-list-type: map
                     retries:
-                      description: |-
-                        Which requests are retried, how many times and after what delay. If any field except `slow` is set, a
-                        retry may reuse the same backend when no other is available. The retry budget still applies.
+                      description: Which requests are retried, how many times and
+                        after what delay.
                       properties:
                         attempts:
-                          description: |-
-                            Maximum number of retries after the first try. Defaults to `2`. Even with 0, a request may be retried
-                            if no backend could have processed it.
+                          description: Maximum number of retries after the first try.
+                            Defaults to `2`.
                           maximum: 10
                           minimum: 0
                           nullable: true
                           type: integer
                         backoff:
-                          description: |-
-                            Minimum delay before a retry. It doubles with each retry, up to ten times this value, and is jittered.
-                            Defaults to no delay.
+                          description: Minimum delay before a retry. Defaults to no
+                            delay.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -2330,11 +2156,9 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         grpcCodes:
-                          description: |-
-                            gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. The status must
-                            arrive before any response headers. Defaults to none.
+                          description: gRPC statuses, such as UNAVAILABLE, that trigger
+                            a retry regardless of `methods`. Defaults to none.
                           items:
-                            description: A gRPC status other than OK.
                             enum:
                             - CANCELLED
                             - UNKNOWN
@@ -2358,9 +2182,9 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         methods:
-                          description: |-
-                            HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Bodies up
-                            to 64 KiB are replayed. Defaults to GET, HEAD and OPTIONS without a body.
+                          description: HTTP methods, in uppercase, that are safe to
+                            retry after a backend has received the request. Defaults
+                            to GET, HEAD and OPTIONS without a body.
                           items:
                             maxLength: 32
                             minLength: 1
@@ -2371,54 +2195,36 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         slow:
-                          description: |-
-                            If true, a GET or HEAD is retried on another backend whenever `timeouts.firstByte` expires. Use it for
-                            servers that always respond quickly, such as object stores. If false, with the default firstByte of
-                            5s, a retry happens only if the backend failed a health check or served nothing while others did.
+                          description: If true, a GET or HEAD is retried on another
+                            backend whenever `timeouts.firstByte` expires.
                           type: boolean
                       type: object
                     routes:
-                      description: |-
-                        Rules that match requests, modify them and choose their sites. A request that matches no route
-                        gets 404. If empty, all requests go to the sites in failover order.
+                      description: Rules that match requests, modify them and choose
+                        their sites.
                       items:
-                        description: |-
-                          A routing rule. If several routes match, the most specific wins: exact path, then regular expression, then
-                          longest prefix, then gRPC method, then method, then most headers, then most query parameters, then list
-                          order. A request that matches no route gets 404.
                         properties:
                           backendRefs:
-                            description: |-
-                              Sites and Services to split requests among. Each request is assigned to one of them by weight, and its
-                              retries stay there. Defaults to the listener's sites, in failover order.
+                            description: Sites and Services to split requests among.
+                              Defaults to the listener's sites, in failover order.
                             items:
-                              description: A site of the listener or a Service, with
-                                its weight in the route.
                               properties:
                                 canary:
-                                  description: |-
-                                    Pauses traffic to this site if it fails significantly more often than the route's other sites. The
-                                    first pause lasts 5 minutes, and later pauses are longer. Each sidecar decides independently.
+                                  description: Pauses traffic to this site if it fails
+                                    significantly more often than the route's other
+                                    sites.
                                   type: boolean
                                 filters:
                                   description: Filters for the requests that are assigned
-                                    to this entry. They apply after those of the route.
+                                    to this entry. Fields as in spec.http.routes.filters.
                                   items:
-                                    description: A route filter. Set the field that
-                                      corresponds to `type`.
                                     properties:
                                       cors:
-                                        description: Allows cross-origin requests
-                                          from browsers.
                                         nullable: true
                                         properties:
                                           allowCredentials:
-                                            description: Allows requests with cookies
-                                              or other credentials.
                                             type: boolean
                                           allowHeaders:
-                                            description: Allowed request headers,
-                                              or `*` for all.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -2428,8 +2234,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowMethods:
-                                            description: Allowed methods besides GET,
-                                              HEAD and POST, or `*` for all.
                                             items:
                                               maxLength: 32
                                               minLength: 1
@@ -2439,9 +2243,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowOrigins:
-                                            description: Allowed origins, such as
-                                              `https://shop.example.com` or `https://*.example.com`,
-                                              or `*` for all.
                                             items:
                                               maxLength: 253
                                               minLength: 1
@@ -2451,8 +2252,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           exposeHeaders:
-                                            description: Response headers that scripts
-                                              may read, or `*` for all.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -2462,30 +2261,21 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           maxAge:
-                                            description: Seconds for which a browser
-                                              may cache the result of a preflight
-                                              request. Defaults to `5`.
                                             minimum: 1
                                             type: integer
                                         type: object
                                       requestHeaderModifier:
-                                        description: Modifies request headers.
                                         nullable: true
                                         properties:
                                           add:
-                                            description: Headers to append to existing
-                                              values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -2500,7 +2290,6 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
-                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -2510,19 +2299,14 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
-                                            description: Headers to set, replacing
-                                              existing values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -2538,30 +2322,20 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       requestMirror:
-                                        description: Mirrors requests to another site.
                                         nullable: true
                                         properties:
                                           backendRef:
-                                            description: The site or Service to mirror
-                                              to.
                                             properties:
                                               name:
-                                                description: Name of the site, or
-                                                  of a Service if `port` is set.
                                                 maxLength: 63
                                                 minLength: 1
                                                 type: string
                                               namespace:
-                                                description: |-
-                                                  Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
-                                                  policy.
                                                 maxLength: 63
                                                 minLength: 1
                                                 nullable: true
                                                 type: string
                                               port:
-                                                description: Port number of the Service
-                                                  (policies only).
                                                 maximum: 65535
                                                 minimum: 1
                                                 nullable: true
@@ -2570,22 +2344,15 @@ spec:
                                             - name
                                             type: object
                                           credentials:
-                                            description: Keeps `Authorization` and
-                                              `Cookie` in mirrored requests.
                                             type: boolean
                                           fraction:
-                                            description: Fraction of requests to mirror,
-                                              for finer control than `percent`.
                                             nullable: true
                                             properties:
                                               denominator:
-                                                description: Denominator of the fraction.
-                                                  Defaults to `100`.
                                                 maximum: 1000000
                                                 minimum: 1
                                                 type: integer
                                               numerator:
-                                                description: Numerator of the fraction.
                                                 maximum: 1000000
                                                 minimum: 0
                                                 type: integer
@@ -2593,8 +2360,6 @@ spec:
                                             - numerator
                                             type: object
                                           percent:
-                                            description: Percentage of requests to
-                                              mirror. Defaults to `100`.
                                             maximum: 100
                                             minimum: 0
                                             nullable: true
@@ -2603,38 +2368,27 @@ spec:
                                         - backendRef
                                         type: object
                                       requestRedirect:
-                                        description: Responds with a redirect.
                                         nullable: true
                                         properties:
                                           hostname:
-                                            description: Host name to redirect to,
-                                              without a port. Defaults to the request's
-                                              host.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
-                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
-                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               replacePrefixMatch:
-                                                description: Replaces the matched
-                                                  prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               type:
-                                                description: Whether to replace the
-                                                  entire path or only the matched
-                                                  prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -2643,16 +2397,11 @@ spec:
                                             - type
                                             type: object
                                           port:
-                                            description: Port to redirect to. Defaults
-                                              to the port of `scheme` if that is set,
-                                              or else the request's port.
                                             maximum: 65535
                                             minimum: 1
                                             nullable: true
                                             type: integer
                                           scheme:
-                                            description: Scheme to redirect to. Defaults
-                                              to the request's scheme.
                                             enum:
                                             - http
                                             - https
@@ -2660,8 +2409,6 @@ spec:
                                             nullable: true
                                             type: string
                                           statusCode:
-                                            description: Status code of the redirect.
-                                              Defaults to `302`.
                                             enum:
                                             - 301
                                             - 302
@@ -2673,23 +2420,17 @@ spec:
                                             type: integer
                                         type: object
                                       responseHeaderModifier:
-                                        description: Modifies response headers.
                                         nullable: true
                                         properties:
                                           add:
-                                            description: Headers to append to existing
-                                              values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -2704,7 +2445,6 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
-                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -2714,19 +2454,14 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
-                                            description: Headers to set, replacing
-                                              existing values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -2742,7 +2477,6 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       type:
-                                        description: Type of the filter.
                                         enum:
                                         - RequestHeaderModifier
                                         - ResponseHeaderModifier
@@ -2752,37 +2486,27 @@ spec:
                                         - CORS
                                         type: string
                                       urlRewrite:
-                                        description: Rewrites the URL sent to the
-                                          backend.
                                         nullable: true
                                         properties:
                                           hostname:
-                                            description: Replaces the `Host` header.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
-                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
-                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               replacePrefixMatch:
-                                                description: Replaces the matched
-                                                  prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               type:
-                                                description: Whether to replace the
-                                                  entire path or only the matched
-                                                  prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -2805,27 +2529,24 @@ spec:
                                   minLength: 1
                                   type: string
                                 namespace:
-                                  description: |-
-                                    Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
-                                    policy. A namespace other than the policy's must allow access with the `sidecar.io/export-to`
-                                    annotation.
+                                  description: Namespace of the Service. Defaults
+                                    to the namespace of the listener's `service`,
+                                    or else of the policy.
                                   maxLength: 63
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 port:
-                                  description: |-
-                                    Port number of the Service (policies only). Requests to the Service use the settings of the listener's
-                                    first site, and the listener's health checks. If that site sets no `protocol`, the port's
-                                    `appProtocol` applies.
+                                  description: Port number of the Service (policies
+                                    only).
                                   maximum: 65535
                                   minimum: 1
                                   nullable: true
                                   type: integer
                                 weight:
-                                  description: |-
-                                    Share of requests relative to the route's other sites, regardless of how many backends each has. A
-                                    site with weight 0 gets no requests. Defaults to `1`.
+                                  description: Share of requests relative to the route's
+                                    other sites, regardless of how many backends each
+                                    has. Defaults to `1`.
                                   maximum: 1000000
                                   minimum: 0
                                   type: integer
@@ -2840,20 +2561,15 @@ spec:
                             description: Filters that modify or redirect requests,
                               or modify responses.
                             items:
-                              description: A route filter. Set the field that corresponds
-                                to `type`.
                               properties:
                                 cors:
                                   description: Allows cross-origin requests from browsers.
+                                    See the policy reference.
                                   nullable: true
                                   properties:
                                     allowCredentials:
-                                      description: Allows requests with cookies or
-                                        other credentials.
                                       type: boolean
                                     allowHeaders:
-                                      description: Allowed request headers, or `*`
-                                        for all.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -2863,8 +2579,6 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowMethods:
-                                      description: Allowed methods besides GET, HEAD
-                                        and POST, or `*` for all.
                                       items:
                                         maxLength: 32
                                         minLength: 1
@@ -2874,8 +2588,6 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowOrigins:
-                                      description: Allowed origins, such as `https://shop.example.com`
-                                        or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
                                         minLength: 1
@@ -2885,8 +2597,6 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     exposeHeaders:
-                                      description: Response headers that scripts may
-                                        read, or `*` for all.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -2896,29 +2606,23 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     maxAge:
-                                      description: Seconds for which a browser may
-                                        cache the result of a preflight request. Defaults
-                                        to `5`.
                                       minimum: 1
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
-                                  description: Modifies request headers.
+                                  description: Modifies request headers. See the policy
+                                    reference.
                                   nullable: true
                                   properties:
                                     add:
-                                      description: Headers to append to existing values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -2933,7 +2637,6 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
-                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -2943,19 +2646,14 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
-                                      description: Headers to set, replacing existing
-                                        values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -2979,29 +2677,22 @@ spec:
                                       : [], has(self.remove) ? self.remove : []].all(names,
                                       names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
-                                  description: Mirrors requests to another site.
+                                  description: Mirrors requests to another site. See
+                                    the policy reference.
                                   nullable: true
                                   properties:
                                     backendRef:
-                                      description: The site or Service to mirror to.
                                       properties:
                                         name:
-                                          description: Name of the site, or of a Service
-                                            if `port` is set.
                                           maxLength: 63
                                           minLength: 1
                                           type: string
                                         namespace:
-                                          description: |-
-                                            Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
-                                            policy.
                                           maxLength: 63
                                           minLength: 1
                                           nullable: true
                                           type: string
                                         port:
-                                          description: Port number of the Service
-                                            (policies only).
                                           maximum: 65535
                                           minimum: 1
                                           nullable: true
@@ -3010,22 +2701,15 @@ spec:
                                       - name
                                       type: object
                                     credentials:
-                                      description: Keeps `Authorization` and `Cookie`
-                                        in mirrored requests.
                                       type: boolean
                                     fraction:
-                                      description: Fraction of requests to mirror,
-                                        for finer control than `percent`.
                                       nullable: true
                                       properties:
                                         denominator:
-                                          description: Denominator of the fraction.
-                                            Defaults to `100`.
                                           maximum: 1000000
                                           minimum: 1
                                           type: integer
                                         numerator:
-                                          description: Numerator of the fraction.
                                           maximum: 1000000
                                           minimum: 0
                                           type: integer
@@ -3033,8 +2717,6 @@ spec:
                                       - numerator
                                       type: object
                                     percent:
-                                      description: Percentage of requests to mirror.
-                                        Defaults to `100`.
                                       maximum: 100
                                       minimum: 0
                                       nullable: true
@@ -3051,36 +2733,29 @@ spec:
                                       <= (has(self.fraction.denominator) ? self.fraction.denominator
                                       : 100)'
                                 requestRedirect:
-                                  description: Responds with a redirect.
+                                  description: Responds with a redirect. See the policy
+                                    reference.
                                   nullable: true
                                   properties:
                                     hostname:
-                                      description: Host name to redirect to, without
-                                        a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
-                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
-                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         replacePrefixMatch:
-                                          description: Replaces the matched prefix
-                                            of the path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         type:
-                                          description: Whether to replace the entire
-                                            path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -3095,16 +2770,11 @@ spec:
                                           == 'ReplaceFullPath') && has(self.replacePrefixMatch)
                                           == (self.type == 'ReplacePrefixMatch')
                                     port:
-                                      description: Port to redirect to. Defaults to
-                                        the port of `scheme` if that is set, or else
-                                        the request's port.
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
                                       type: integer
                                     scheme:
-                                      description: Scheme to redirect to. Defaults
-                                        to the request's scheme.
                                       enum:
                                       - http
                                       - https
@@ -3112,8 +2782,6 @@ spec:
                                       nullable: true
                                       type: string
                                     statusCode:
-                                      description: Status code of the redirect. Defaults
-                                        to `302`.
                                       enum:
                                       - 301
                                       - 302
@@ -3125,22 +2793,19 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
-                                  description: Modifies response headers.
+                                  description: Modifies response headers. Fields as
+                                    in spec.http.routes.filters.requestHeaderModifier.
                                   nullable: true
                                   properties:
                                     add:
-                                      description: Headers to append to existing values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -3155,7 +2820,6 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
-                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -3165,19 +2829,14 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
-                                      description: Headers to set, replacing existing
-                                        values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -3212,34 +2871,28 @@ spec:
                                   type: string
                                 urlRewrite:
                                   description: Rewrites the URL sent to the backend.
+                                    See the policy reference.
                                   nullable: true
                                   properties:
                                     hostname:
-                                      description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
-                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
-                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         replacePrefixMatch:
-                                          description: Replaces the matched prefix
-                                            of the path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         type:
-                                          description: Whether to replace the entire
-                                            path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -3272,43 +2925,31 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           matches:
-                            description: Match conditions. A request must satisfy
-                              at least one. Defaults to all requests.
+                            description: Match conditions. Defaults to all requests.
                             items:
-                              description: A set of conditions. A request matches
-                                if it satisfies all of them.
                               properties:
                                 grpcMethod:
-                                  description: |-
-                                    Regular expression for the method name of a gRPC call, which is the last segment of its path. A match
-                                    on a service's path prefix takes precedence.
+                                  description: Regular expression for the method name
+                                    of a gRPC call, which is the last segment of its
+                                    path.
                                   maxLength: 256
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 headers:
-                                  description: Headers to match. Names are case-insensitive.
-                                    The values of a repeated header are joined with
-                                    commas.
+                                  description: Headers to match. See the policy reference.
                                   items:
-                                    description: Matches a header or query parameter.
                                     properties:
                                       name:
-                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
-                                        description: |-
-                                          How to compare the value. Exact requires an identical value. RegularExpression must match the entire
-                                          value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
-                                        description: Value or regular expression to
-                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -3344,20 +2985,15 @@ spec:
                                   type: string
                                 path:
                                   description: Path to match, without the query. Defaults
-                                    to any path.
+                                    to any path. Fields as in spec.http.authentication.public.path.
                                   properties:
                                     type:
-                                      description: |-
-                                        How to compare the path. PathPrefix matches whole segments, so `/v2` matches `/v2/a` but not `/v2a`.
-                                        Exact matches only this path. RegularExpression must match the entire path. Defaults to `PathPrefix`.
                                       enum:
                                       - Exact
                                       - PathPrefix
                                       - RegularExpression
                                       type: string
                                     value:
-                                      description: Path or regular expression to match.
-                                        Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
                                       type: string
@@ -3374,27 +3010,20 @@ spec:
                                       || !has(self.value) || (''''.matches(self.value)
                                       ? true : true)'
                                 queryParams:
-                                  description: Query parameters to match. If one is
-                                    repeated, its first value is used.
+                                  description: Query parameters to match. Fields as
+                                    in spec.http.routes.matches.headers.
                                   items:
-                                    description: Matches a header or query parameter.
                                     properties:
                                       name:
-                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
-                                        description: |-
-                                          How to compare the value. Exact requires an identical value. RegularExpression must match the entire
-                                          value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
-                                        description: Value or regular expression to
-                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -3423,9 +3052,9 @@ spec:
                             minLength: 1
                             type: string
                           onSiteDown:
-                            description: |-
-                              How to handle requests for a site with no healthy backend. Fail returns 503. UseOthers sends them to
-                              the route's other sites by weight. Defaults to Fail, or UseOthers if `splitBy` is set.
+                            description: How to handle requests for a site with no
+                              healthy backend. Defaults to Fail, or UseOthers if `splitBy`
+                              is set.
                             enum:
                             - Fail
                             - UseOthers
@@ -3433,30 +3062,21 @@ spec:
                             nullable: true
                             type: string
                           retry:
-                            description: |-
-                              Retry policy for this route. Unset fields come from the listener's `retries`. If any field is set, a
-                              retry may reuse the same backend when no other is available. The retry budget still applies.
+                            description: Retry policy for this route. Fields as in
+                              spec.http.retries.
                             nullable: true
                             properties:
                               attempts:
-                                description: |-
-                                  Maximum number of retries after the first try. Defaults to `2`. Even with 0, a request may be retried
-                                  if no backend could have processed it.
                                 maximum: 10
                                 minimum: 0
                                 nullable: true
                                 type: integer
                               backoff:
-                                description: |-
-                                  Minimum delay before a retry. It doubles with each retry, up to ten times this value, and is jittered.
-                                  Defaults to no delay.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               codes:
-                                description: HTTP statuses, from 400 to 599, that
-                                  trigger a retry. Defaults to 502, 503 and 504.
                                 items:
                                   maximum: 599
                                   minimum: 400
@@ -3466,11 +3086,7 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               grpcCodes:
-                                description: |-
-                                  gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. The status must
-                                  arrive before any response headers. Defaults to none.
                                 items:
-                                  description: A gRPC status other than OK.
                                   enum:
                                   - CANCELLED
                                   - UNKNOWN
@@ -3494,9 +3110,6 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               methods:
-                                description: |-
-                                  HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Bodies up
-                                  to 64 KiB are replayed. Defaults to GET, HEAD and OPTIONS without a body.
                                 items:
                                   maxLength: 32
                                   minLength: 1
@@ -3513,19 +3126,16 @@ spec:
                             nullable: true
                             properties:
                               absoluteTimeout:
-                                description: Maximum age of a session. If unset, sessions
-                                  do not expire.
+                                description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               cookieConfig:
-                                description: Settings of the cookie.
+                                description: Settings of the cookie. See the policy
+                                  reference.
                                 properties:
                                   lifetimeType:
-                                    description: |-
-                                      A Session cookie lasts until the browser is closed. A Permanent cookie lasts for `absoluteTimeout`,
-                                      which must be set. Defaults to `Session`.
                                     enum:
                                     - Session
                                     - Permanent
@@ -3540,18 +3150,18 @@ spec:
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               type:
-                                description: |-
-                                  Whether the sidecar sets a cookie, or a response header that the client must send back. Defaults to
-                                  `Cookie`.
+                                description: Whether the sidecar sets a cookie, or
+                                  a response header that the client must send back.
+                                  Defaults to `Cookie`.
                                 enum:
                                 - Cookie
                                 - Header
                                 type: string
                             type: object
                           splitBy:
-                            description: |-
-                              Makes the split sticky: requests with the same authenticated user, header value or cookie value go to
-                              the same site. Requests without one are split randomly. Weight changes move as few users as possible.
+                            description: 'Makes the split sticky: requests with the
+                              same authenticated user, header value or cookie value
+                              go to the same site.'
                             nullable: true
                             properties:
                               cookie:
@@ -3584,17 +3194,15 @@ spec:
                             description: Timeouts for this route, overriding the listener's.
                             properties:
                               backendRequest:
-                                description: |-
-                                  Per-try timeout, until the end of the response. If the response has not started, requests that are
-                                  safe to retry go to another backend, and others get 504. Otherwise, the response is aborted.
+                                description: Per-try timeout, until the end of the
+                                  response.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               request:
-                                description: |-
-                                  Timeout for the entire request, including retries and bodies. Defaults to the listener's
-                                  `timeouts.total`.
+                                description: Timeout for the entire request, including
+                                  retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -3635,10 +3243,8 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: |-
-                        Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
-                        change. Omit `address` and `port`. The Service's other ports are passed through. Requires
-                        `injection.mode` to resolve to `Native`, and affects only new pods.
+                      description: 'Intercepts traffic to a Service: its DNS names
+                        resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -3648,9 +3254,8 @@ spec:
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: |-
-                            Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                            allow access with the `sidecar.io/export-to` annotation.
+                          description: Namespace of the Service. Defaults to the policy's
+                            namespace.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -3676,42 +3281,49 @@ spec:
                         load balancer.
                       properties:
                         certificates:
-                          description: |-
-                            GET `/v1/certificates` returns the listener's self-signed certificate in PEM, or 404 if it has none.
-                            Exempt from `authentication`. Default: false.
+                          description: 'GET `/v1/certificates` returns the listener''s
+                            self-signed certificate in PEM, or 404 if it has none.
+                            Default: false.'
                           type: boolean
                         health:
-                          description: |-
-                            GET `/v1/health` returns 200 if any site has a healthy backend, and 502 otherwise. Exempt from
-                            `authentication`. Default: false.
+                          description: 'GET `/v1/health` returns 200 if any site has
+                            a healthy backend, and 502 otherwise. Default: false.'
                           type: boolean
                         metrics:
-                          description: |-
-                            GET `/.prometheus/metrics` returns requests, errors and bytes per backend, with the metric names of
-                            MinIO's sidekick. Subject to `authentication`. Default: false.
+                          description: 'GET `/.prometheus/metrics` returns requests,
+                            errors and bytes per backend, with the metric names of
+                            MinIO''s sidekick. Default: false.'
                           type: boolean
                       type: object
                     sites:
-                      description: |-
-                        Sites in failover order. The first site with a healthy backend receives all traffic. Defaults to the
-                        captured Service or host.
+                      description: Sites in failover order. Defaults to the captured
+                        Service or host.
                       items:
-                        description: A group of backends that fail over together.
+                        allOf:
+                        - anyOf:
+                          - properties:
+                              tls:
+                                enum:
+                                - 'any but empty: set or remove this key'
+                          - not:
+                              properties:
+                                tls:
+                                  not: {}
                         properties:
                           awsSigv4:
-                            description: |-
-                              Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that
-                              the application needs none.
+                            description: Signs requests to the backends with AWS Signature
+                              Version 4, using this site's credentials, so that the
+                              application needs none.
                             nullable: true
                             properties:
                               credentialsSecret:
-                                description: |-
-                                  Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's
-                                  `awsCredentials` or the pod's cloud identity.
+                                description: Secret with the signing credentials in
+                                  the keys `accessKey` and `secretKey`. Defaults to
+                                  the policy's `awsCredentials` or the pod's cloud
+                                  identity.
                                 nullable: true
                                 properties:
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3721,7 +3333,6 @@ spec:
                                 type: object
                               region:
                                 description: Signing region, such as `eu-central-1`.
-                                  MinIO uses us-east-1 unless configured otherwise.
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -3734,27 +3345,20 @@ spec:
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               unsignedPayload:
-                                description: |-
-                                  Leaves S3 request bodies unsigned on plaintext connections too; over TLS they are never signed. If
-                                  false, a plaintext body is buffered for signing and limited to 4 MiB.
+                                description: Leaves S3 request bodies unsigned on
+                                  plaintext connections too; over TLS they are never
+                                  signed.
                                 type: boolean
                             required:
                             - region
                             type: object
                           backends:
-                            description: Sources of the site's backends. Requests
-                              are balanced across all of them.
+                            description: Sources of the site's backends. Fields as
+                              in spec.tcp.backends.
                             items:
-                              description: A source of backends. Exactly one of `service`,
-                                `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges
-                                    such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path.
-                                      {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                      to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -3803,44 +3407,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved
-                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -3854,19 +3441,14 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -3876,8 +3458,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port).
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -3888,9 +3468,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -3905,9 +3482,8 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           host:
-                            description: |-
-                              Overrides the `Host` header in requests and health checks. If a request's signature covers `Host`, as
-                              in S3, the original value is kept.
+                            description: Overrides the `Host` header in requests and
+                              health checks.
                             maxLength: 259
                             minLength: 1
                             nullable: true
@@ -3924,14 +3500,8 @@ spec:
                               so that it serves only routes that reference it.
                             type: boolean
                           protocol:
-                            description: |-
-                              Protocol used with the backends. Http1 is HTTP/1.1. Http2 is HTTP/2, with prior knowledge over
-                              plaintext; over TLS, backends must negotiate h2 through ALPN. Auto uses the backend's preference over
-                              TLS and HTTP/1.1 over plaintext. Defaults to `Http1`, unless `appProtocol` indicates HTTP/2. In a
-                              policy, if all backends are Service ports whose `appProtocol` is `kubernetes.io/h2c`, `h2c`, `http2`
-                              or `grpc`, the default is Http2 over plaintext and Auto over TLS. With Http1 or Auto, gRPC calls still
-                              try HTTP/2 and fall back to HTTP/1.1. WebSocket upgrades always use HTTP/1.1. Listeners always accept
-                              both protocols from clients.
+                            description: Protocol used with the backends. Defaults
+                              to `Http1`, unless `appProtocol` indicates HTTP/2.
                             enum:
                             - Http1
                             - Http2
@@ -3940,25 +3510,38 @@ spec:
                             nullable: true
                             type: string
                           tls:
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  caSecret:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    caSecret:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  identity:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    identity:
+                                      not: {}
                             description: Uses TLS for requests and health checks to
-                              the backends. If unset, they use plaintext.
+                              the backends. Fields as in spec.tcp.backendTls.
                             nullable: true
                             properties:
                               caSecret:
-                                description: Secret with the CA certificates used
-                                  to verify the server. Defaults to the Mozilla root
-                                  CAs.
                                 nullable: true
                                 properties:
                                   key:
-                                    description: 'Key in the Secret that holds the
-                                      PEM certificates. Default: ca.crt.'
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                     type: string
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3967,12 +3550,9 @@ spec:
                                 - name
                                 type: object
                               clientCertificateSecret:
-                                description: Secret of type `kubernetes.io/tls` with
-                                  a client certificate, for servers that require one.
                                 nullable: true
                                 properties:
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3981,18 +3561,20 @@ spec:
                                 - name
                                 type: object
                               identity:
-                                description: |-
-                                  Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                  only in a site's `tls` and a TCP listener's backendTls.
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      accounts:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        accounts:
+                                          not: {}
                                 nullable: true
                                 properties:
                                   accounts:
-                                    description: |-
-                                      ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                      in the Services' namespaces. Required for `addresses` and `dns` backends.
                                     items:
-                                      description: A ServiceAccount as NAMESPACE/NAME,
-                                        such as shop/web, or shop/* for a whole namespace.
                                       maxLength: 317
                                       pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                       type: string
@@ -4003,26 +3585,18 @@ spec:
                                     x-kubernetes-list-type: atomic
                                 type: object
                               insecureSkipVerify:
-                                description: 'Disables server verification, so anyone
-                                  on the path can read and modify traffic. For testing
-                                  only. Default: false.'
                                 type: boolean
                               maxVersion:
-                                description: Maximum TLS version. Defaults to `TLSv1.3`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               minVersion:
-                                description: Minimum TLS version. Defaults to `TLSv1.2`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               serverName:
-                                description: |-
-                                  Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                  `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                 maxLength: 253
                                 nullable: true
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -4057,43 +3631,36 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     slowStart:
-                      description: |-
-                        Time over which a new or recovered backend ramps up from 10% to its full share of requests. Disabled
-                        by default.
+                      description: Time over which a new or recovered backend ramps
+                        up from 10% to its full share of requests.
                       maxLength: 32
                       nullable: true
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                       type: string
                     timeouts:
-                      description: Request timeouts. Except for `total`, they do not
-                        expire while a body is still being transferred.
+                      description: Request timeouts.
                       properties:
                         connect:
                           description: 'Timeout for connecting to a backend, including
-                            TLS. Another backend is then tried. Default: 2s.'
+                            TLS. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         firstByte:
-                          description: |-
-                            Time to wait for the response to a GET or HEAD before it may be retried on another backend. With the
-                            default of 5s, it is retried only if the backend seems unhealthy, so that slow queries do not run
-                            twice. See `retries.slow`.
+                          description: Time to wait for the response to a GET or HEAD
+                            before it may be retried on another backend.
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: |-
-                            Fails a request that makes no progress in either direction for this long. Also closes idle client
-                            connections. Keep it generous for object stores, which can be silent for minutes while copying or
-                            assembling an object. Default: 5m.
+                          description: 'Fails a request that makes no progress in
+                            either direction for this long. Default: 5m.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         keepAlive:
-                          description: |-
-                            How long an idle backend connection is kept open. Must be below the backend's own idle timeout, which
-                            is 5s for some servers. `0s` disables connection reuse. Default: 3s.
+                          description: 'How long an idle backend connection is kept
+                            open. Default: 3s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -4113,18 +3680,34 @@ spec:
                           : ''5m'')].all(limit, limit.matches(''[1-9]'')) && (!has(self.total)
                           || self.total.matches(''[1-9]''))'
                     tls:
-                      description: Terminates TLS on this listener. If unset, it serves
-                        plaintext.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            clientCa:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              clientCa:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Terminates TLS on this listener.
                       nullable: true
                       properties:
                         certificateSecret:
-                          description: |-
-                            Secret of type `kubernetes.io/tls`, such as one from cert-manager. Renewed certificates are loaded
-                            without a restart.
+                          description: Secret of type `kubernetes.io/tls`, such as
+                            one from cert-manager.
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4137,9 +3720,8 @@ spec:
                           nullable: true
                           properties:
                             mode:
-                              description: |-
-                                Required rejects clients without a certificate; Optional accepts them. Untrusted certificates are
-                                always rejected. Default: Required.
+                              description: 'Required rejects clients without a certificate;
+                                Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
@@ -4149,14 +3731,11 @@ spec:
                                 verify clients.
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4168,17 +3747,14 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: |-
-                            Uses the sidecar's operator-issued identity as the certificate. Only clients whose sidecar runs as one
-                            of these ServiceAccounts may connect.
+                          description: Uses the sidecar's operator-issued identity
+                            as the certificate.
                           nullable: true
                           properties:
                             accounts:
                               description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
                                 or `NAMESPACE/*` for a whole namespace.'
                               items:
-                                description: A ServiceAccount as NAMESPACE/NAME, such
-                                  as shop/web, or shop/* for a whole namespace.
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                 type: string
@@ -4203,8 +3779,6 @@ spec:
                               description: Host names and IP addresses to include
                                 in the certificate.
                               items:
-                                description: A DNS name such as s3.example.com, without
-                                  scheme or port.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
@@ -4224,8 +3798,7 @@ spec:
                           define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context. If
-                        unset, trace headers are forwarded unchanged.
+                      description: Traces each request using W3C Trace Context.
                       nullable: true
                       properties:
                         export:
@@ -4239,14 +3812,11 @@ spec:
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the headers.
-                                    Default: headers.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4261,26 +3831,20 @@ spec:
                               minLength: 1
                               type: string
                             tls:
-                              description: |-
-                                TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                image).
+                              description: TLS settings for an HTTPS URL. Defaults
+                                to the system trust store (the Mozilla root CAs in
+                                the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4289,13 +3853,9 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4304,19 +3864,10 @@ spec:
                                   - name
                                   type: object
                                 identity:
-                                  description: |-
-                                    Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                    only in a site's `tls` and a TCP listener's backendTls.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: |-
-                                        ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                        in the Services' namespaces. Required for `addresses` and `dns` backends.
                                       items:
-                                        description: A ServiceAccount as NAMESPACE/NAME,
-                                          such as shop/web, or shop/* for a whole
-                                          namespace.
                                         maxLength: 317
                                         pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                         type: string
@@ -4327,26 +3878,18 @@ spec:
                                       x-kubernetes-list-type: atomic
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. For testing
-                                    only. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: |-
-                                    Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                    `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -4381,35 +3924,29 @@ spec:
                               TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
-                          description: |-
-                            Samples one in this many new traces, chosen at random. A trace that a client started keeps the
-                            client's sampling decision. Default: 1.
+                          description: 'Samples one in this many new traces, chosen
+                            at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
                       type: object
                     trafficDistribution:
-                      description: |-
-                        Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
-                        PreferSameZone always prefers them, and None ignores zones. The zone comes from the pod label
-                        `topology.kubernetes.io/zone`, set by Kubernetes 1.35 and later. Default: Auto.
+                      description: 'Whether to prefer backends in the pod''s zone.
+                        Default: Auto.'
                       enum:
                       - Auto
                       - PreferSameZone
                       - None
                       type: string
                     trustedProxies:
-                      description: |-
-                        Networks of trusted proxies, such as an ingress controller. Their X-Forwarded-For and
-                        X-Forwarded-Proto headers determine the client address and scheme for rate limits, logs and backends.
-                        If forwardedHeaders is set, these headers are removed from untrusted requests.
+                      description: Networks of trusted proxies, such as an ingress
+                        controller.
                       items:
-                        description: A CIDR range such as 10.0.0.0/8 or fd00::/8,
-                          or a single address.
                         maxLength: 43
                         pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
                         type: string
                       maxItems: 32
+                      nullable: true
                       type: array
                       x-kubernetes-list-type: atomic
                   required:
@@ -4517,14 +4054,11 @@ spec:
                     - Never
                     type: string
                   imagePullSecrets:
-                    description: |-
-                      Secrets to add to the pod's `imagePullSecrets`, besides those in the chart value
-                      `sidecarImage.pullSecrets`.
+                    description: Secrets to add to the pod's `imagePullSecrets`, besides
+                      those in the chart value `sidecarImage.pullSecrets`.
                     items:
-                      description: A Secret with registry credentials.
                       properties:
                         name:
-                          description: Name of the Secret in the pod's namespace.
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4538,42 +4072,34 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                   livenessProbe:
-                    description: |-
-                      Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3
-                      failures.
+                    description: Timings of the liveness probe. Defaults to a period
+                      of 10 seconds, a timeout of 5 seconds and 3 failures. See the
+                      policy reference.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the
-                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the
-                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                     type: object
                   localMetrics:
-                    description: |-
-                      Serves the sidecar's metrics only inside the pod. To expose them to clients with a certificate, add a
-                      listener with tls.clientCa and the backend `127.0.0.1:15470`.
+                    description: Serves the sidecar's metrics only inside the pod.
                     type: boolean
                   logLevel:
                     default: info
@@ -4587,41 +4113,34 @@ spec:
                     type: string
                   mode:
                     default: Auto
-                    description: |-
-                      Native injects a Kubernetes native sidecar in initContainers. Container injects a regular container.
-                      Auto uses Native if all nodes matching the pod's nodeSelector run 1.29 or later.
+                    description: Native injects a Kubernetes native sidecar in initContainers.
                     enum:
                     - Auto
                     - Native
                     - Container
                     type: string
                   onChange:
-                    description: |-
-                      Action for running pods whose sidecar is outdated. Restart evicts them one at a time, respecting
-                      PodDisruptionBudgets, if their owner will replace them. Restart requires the chart value
-                      `eviction.enabled`. Defaults to `Ignore`.
+                    description: Action for running pods whose sidecar is outdated.
+                      Defaults to `Ignore`.
                     enum:
                     - Ignore
                     - Restart
                     type: string
                   onMissed:
-                    description: |-
-                      Action for opted-in pods that started without a sidecar. Restart works as it does for `onChange`.
+                    description: Action for opted-in pods that started without a sidecar.
                       Defaults to `Ignore`.
                     enum:
                     - Ignore
                     - Restart
                     type: string
                   proxy:
-                    description: |-
-                      Forward proxy for the sidecar's requests to STS, cache stores and token issuers. Backends and the API
-                      server are never proxied.
+                    description: Forward proxy for the sidecar's requests to STS,
+                      cache stores and token issuers.
                     nullable: true
                     properties:
                       noProxy:
-                        description: |-
-                          Hosts that bypass the proxy: domains and IP addresses, each with an optional port, and CIDR ranges.
-                          Loopback and cluster Services need not be listed.
+                        description: 'Hosts that bypass the proxy: domains and IP
+                          addresses, each with an optional port, and CIDR ranges.'
                         items:
                           maxLength: 260
                           minLength: 1
@@ -4638,20 +4157,17 @@ spec:
                         pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                         type: string
                       urlSecret:
-                        description: |-
-                          Secret with the URL of a proxy that needs credentials, such as
-                          `http://USER:PASSWORD@proxy.example.com:3128`.
+                        description: Secret with the URL of a proxy that needs credentials,
+                          such as `http://USER:PASSWORD@proxy.example.com:3128`.
                         nullable: true
                         properties:
                           key:
                             default: url
-                            description: Key in the Secret that holds the URL.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                             type: string
                           name:
-                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4668,20 +4184,15 @@ spec:
                       limits: {}
                       requests: {}
                     description: CPU, memory and ephemeral storage requests and limits
-                      for the sidecar.
+                      for the sidecar. See the policy reference.
                     properties:
                       limits:
                         default: {}
-                        description: |-
-                          Resource limits. Defaults to `128Mi` memory and no CPU limit. The default memory limit is higher with
-                          a cache or a large key-value store. A CPU limit can cause throttling.
                         properties:
                           cpu:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4692,8 +4203,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4704,8 +4213,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4715,15 +4222,11 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: Resources that the scheduler reserves. Defaults
-                          to `50m` CPU and `32Mi` memory.
                         properties:
                           cpu:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4734,8 +4237,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4746,8 +4247,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -4773,9 +4272,8 @@ spec:
                         || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage)))
                         <= 0'
                   rollout:
-                    description: |-
-                      Rolls out a new image, from the policy or the operator, to a fraction of new pods first. If unset, all
-                      new pods get it immediately.
+                    description: Rolls out a new image, from the policy or the operator,
+                      to a fraction of new pods first.
                     nullable: true
                     properties:
                       approvedImage:
@@ -4789,63 +4287,54 @@ spec:
                       canary:
                         default: 10%
                         description: Percentage of new pods that get the new image
-                          first. The rest get the previous image.
+                          first.
                         maxLength: 4
                         pattern: ^([1-9][0-9]?|100)%$
                         type: string
                       proceed:
                         default: Automatic
-                        description: |-
-                          Automatic promotes the image to all new pods once `window` has elapsed. Manual waits until
-                          approvedImage names the image.
+                        description: Automatic promotes the image to all new pods
+                          once `window` has elapsed.
                         enum:
                         - Automatic
                         - Manual
                         type: string
                       window:
                         default: 10m
-                        description: |-
-                          How long the first canary pod must run before all new pods get the image. A canary pod that has
-                          completed still counts. The rollout halts if a sidecar crashes or does not start within 5 minutes.
+                        description: How long the first canary pod must run before
+                          all new pods get the image.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                     type: object
                   runAsUser:
-                    description: User ID of the sidecar. Defaults to `65532`. On OpenShift,
-                      the default is in the namespace's range.
+                    description: User ID of the sidecar. Defaults to `65532`.
                     maximum: 2147483647
                     minimum: 1
                     nullable: true
                     type: integer
                   startupProbe:
-                    description: |-
-                      Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600
-                      failures.
+                    description: Timings of the startup probe. Defaults to a period
+                      of 1 second, a timeout of 2 seconds and 600 failures. Fields
+                      as in spec.injection.livenessProbe.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the
-                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the
-                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -4853,15 +4342,12 @@ spec:
                     type: object
                   volumeMounts:
                     default: []
-                    description: |-
-                      Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. A pod
-                      that lacks one of them is rejected.
+                    description: Pod volumes to mount in the sidecar, for Unix sockets
+                      shared with the application or for a cache.
                     items:
-                      description: A pod volume mounted in the sidecar.
                       properties:
                         mountPath:
-                          description: Mount path in the sidecar. The application
-                            may use a different path.
+                          description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
                           pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -4873,9 +4359,7 @@ spec:
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
-                          description: 'Mounts the volume read-only. The sidecar can
-                            still connect to Unix sockets in the volume. Default:
-                            false.'
+                          description: 'Mounts the volume read-only. Default: false.'
                           type: boolean
                       required:
                       - mountPath
@@ -4898,10 +4382,7 @@ spec:
                     - mountPath
                     x-kubernetes-list-type: map
                   watchOwnPod:
-                    description: |-
-                      Stops the sidecar when the application exits. Jobs require this if `mode` is `Container`. It grants
-                      the pod's ServiceAccount read access to pods in the namespace. If false, the application must send
-                      `POST http://127.0.0.1:15470/quit`.
+                    description: Stops the sidecar when the application exits.
                     type: boolean
                 type: object
               kv:
@@ -4914,9 +4395,7 @@ spec:
                     - {}
                     - {}
                     default: 64Mi
-                    description: |-
-                      Memory for keys and values. Writes that do not fit get 507. In a policy, the sidecar's memory limit
-                      must be at least 32Mi higher; if you set no limit, the operator allows 64Mi of headroom.
+                    description: Memory for keys and values.
                     maxLength: 24
                     maximum: 999999999
                     minimum: 0
@@ -4936,15 +4415,13 @@ spec:
                     properties:
                       interval:
                         default: 5m
-                        description: Interval between snapshots. A snapshot is also
-                          written at shutdown.
+                        description: Interval between snapshots.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       mountPath:
-                        description: |-
-                          Directory under one of `injection.volumeMounts`, with space for twice the data. Each pod needs its own
-                          volume, as in a StatefulSet.
+                        description: Directory under one of `injection.volumeMounts`,
+                          with space for twice the data.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -4965,24 +4442,48 @@ spec:
                     >= 0 && quantity(string(self.maxSize)).compareTo(quantity('64Gi'))
                     <= 0
               mesh:
-                description: |-
-                  Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between
-                  pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they
-                  capture. Affects only new pods.
+                allOf:
+                - anyOf:
+                  - properties:
+                      allow:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        allow:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      mode:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        mode:
+                          not: {}
+                description: Captures every Service of the namespace, balances its
+                  calls, and encrypts them with mutual TLS between pods that have
+                  a sidecar. Listeners in `http` and `tcp` take precedence for the
+                  ports that they capture. Affects only new pods.
                 nullable: true
                 properties:
                   allow:
-                    description: |-
-                      The callers that each ServiceAccount admits. An account that no rule names in `to` admits every
-                      identity.
+                    description: The callers that each ServiceAccount admits.
                     items:
-                      description: Allows some ServiceAccounts to call others.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            ports:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              ports:
+                                not: {}
                       properties:
                         from:
-                          description: The callers. An empty list admits nobody.
+                          description: The callers.
                           items:
-                            description: A ServiceAccount as NAMESPACE/NAME, such
-                              as shop/web, or shop/* for a whole namespace.
                             maxLength: 317
                             pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                             type: string
@@ -4997,6 +4498,7 @@ spec:
                             minimum: 1
                             type: integer
                           maxItems: 64
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         to:
@@ -5016,6 +4518,7 @@ spec:
                       - to
                       type: object
                     maxItems: 128
+                    nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
                   exclude:
@@ -5030,18 +4533,16 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   mode:
-                    description: |-
-                      Permissive uses mutual TLS wherever both pods have a sidecar, and only counts the calls that `allow`
-                      would deny. Strict never sends plaintext to the mesh's Services and enforces `allow`. With
-                      `capture: Redirect`, Strict also closes the plaintext ports of new pods. Defaults to `Permissive`.
+                    description: Permissive uses mutual TLS wherever both pods have
+                      a sidecar, and only counts the calls that `allow` would deny.
+                      Defaults to `Permissive`.
                     enum:
                     - Permissive
                     - Strict
+                    nullable: true
                     type: string
                   namespaces:
-                    description: |-
-                      Other namespaces whose Services are captured too. Each must export its Services to this namespace
-                      with the `sidecar.io/export-to` annotation.
+                    description: Other namespaces whose Services are captured too.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -5051,11 +4552,19 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   open:
-                    description: |-
-                      Ports that accept every caller, even in plaintext, such as those for an ingress controller or
-                      Prometheus.
+                    description: Ports that accept every caller, even in plaintext,
+                      such as those for an ingress controller or Prometheus.
                     items:
-                      description: Opens ports to every caller.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            to:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              to:
+                                not: {}
                       properties:
                         ports:
                           description: Container ports to open.
@@ -5076,6 +4585,7 @@ spec:
                             pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                       required:
@@ -5088,31 +4598,16 @@ spec:
               podSelector:
                 default: {}
                 description: Selects the opted-in pods that this policy applies to.
-                  Defaults to all opted-in pods in the namespace.
+                  Defaults to all opted-in pods in the namespace. See the policy reference.
                 properties:
                   matchExpressions:
-                    description: matchExpressions is a list of label selector requirements.
-                      The requirements are ANDed.
                     items:
-                      description: A label selector requirement is a selector that
-                        contains values, a key, and an operator that relates the key
-                        and values.
                       properties:
                         key:
-                          description: key is the label key that the selector applies
-                            to.
                           type: string
                         operator:
-                          description: operator represents a key's relationship to
-                            a set of values. Valid operators are In, NotIn, Exists
-                            and DoesNotExist.
                           type: string
                         values:
-                          description: values is an array of string values. If the
-                            operator is In or NotIn, the values array must be non-empty.
-                            If the operator is Exists or DoesNotExist, the values
-                            array must be empty. This array is replaced during a strategic
-                            merge patch.
                           items:
                             type: string
                           type: array
@@ -5124,67 +4619,69 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
-                    description: matchLabels is a map of {key,value} pairs. A single
-                      {key,value} in the matchLabels map is equivalent to an element
-                      of matchExpressions, whose key field is "key", the operator
-                      is "In", and the values array contains only "value". The requirements
-                      are ANDed.
                     type: object
                 type: object
               priority:
                 default: 0
-                description: |-
-                  If several policies select a pod, the highest priority wins. Ties go to the oldest policy, then to the
-                  first by name.
+                description: If several policies select a pod, the highest priority
+                  wins. Ties go to the oldest policy, then to the first by name.
                 format: int32
                 maximum: 1000000
                 minimum: -1000000
                 type: integer
               tcp:
-                description: |-
-                  TCP listeners that the sidecar opens for the application. Each connection is proxied unchanged to one
-                  backend.
+                description: TCP listeners that the sidecar opens for the application.
+                  Each connection is proxied unchanged to one backend.
                 items:
-                  description: A local address whose TCP connections are proxied unchanged
-                    to backends.
+                  allOf:
+                  - anyOf:
+                    - properties:
+                        backendTls:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          backendTls:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        tls:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          tls:
+                            not: {}
                   properties:
                     accessLog:
                       description: Logs one line to standard output when a connection
-                        ends. Disabled by default.
+                        ends.
                       nullable: true
                       properties:
                         errorsOnly:
                           description: Logs only connections and sessions that ended
-                            abnormally. Their log lines have a `cause` field.
+                            abnormally.
                           type: boolean
                         format:
-                          description: |-
-                            Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                            have the same fields. Default: Json.
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
-                          description: |-
-                            Logs one in this many connections or sessions, chosen at random. Abnormal terminations are always
-                            logged. Default: 1.
+                          description: 'Logs one in this many connections or sessions,
+                            chosen at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
                       type: object
                     address:
-                      description: |-
-                        Address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
-                        also serves remote clients. `unix:/path` is a Unix socket; in a policy, it must be under one of
-                        `injection.volumeMounts`. Default: 127.0.0.1.
+                      description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
                       type: string
                     backendLimits:
-                      description: |-
-                        Concurrency limits per backend, for this sidecar. Clients are queued if all backends are at their
-                        limit.
+                      description: Concurrency limits per backend, for this sidecar.
                       properties:
                         maxConnections:
                           description: Maximum connections per backend. Defaults to
@@ -5194,8 +4691,7 @@ spec:
                           nullable: true
                           type: integer
                         maxQueued:
-                          description: 'Maximum queued clients. Further clients are
-                            disconnected immediately. Default: 1024.'
+                          description: 'Maximum queued clients. Default: 1024.'
                           maximum: 65536
                           minimum: 0
                           type: integer
@@ -5210,9 +4706,27 @@ spec:
                       - message: queueTimeout must be longer than zero
                         rule: '(has(self.queueTimeout) ? self.queueTimeout : ''5s'').matches(''[1-9]'')'
                     backendTls:
-                      description: |-
-                        Originates TLS to the backends and verifies their certificates on behalf of the application. If unset,
-                        traffic passes through unchanged.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            caSecret:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              caSecret:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Originates TLS to the backends and verifies their
+                        certificates on behalf of the application.
                       nullable: true
                       properties:
                         caSecret:
@@ -5221,14 +4735,11 @@ spec:
                           nullable: true
                           properties:
                             key:
-                              description: 'Key in the Secret that holds the PEM certificates.
-                                Default: ca.crt.'
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5242,7 +4753,6 @@ spec:
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5251,18 +4761,24 @@ spec:
                           - name
                           type: object
                         identity:
-                          description: |-
-                            Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                            only in a site's `tls` and a TCP listener's backendTls.
+                          allOf:
+                          - anyOf:
+                            - properties:
+                                accounts:
+                                  enum:
+                                  - 'any but empty: set or remove this key'
+                            - not:
+                                properties:
+                                  accounts:
+                                    not: {}
+                          description: Mutual TLS with operator-issued identities.
                           nullable: true
                           properties:
                             accounts:
-                              description: |-
-                                ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                in the Services' namespaces. Required for `addresses` and `dns` backends.
+                              description: 'ServiceAccounts that backends may run
+                                as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to
+                                all accounts in the Services'' namespaces.'
                               items:
-                                description: A ServiceAccount as NAMESPACE/NAME, such
-                                  as shop/web, or shop/* for a whole namespace.
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                 type: string
@@ -5274,8 +4790,7 @@ spec:
                           type: object
                         insecureSkipVerify:
                           description: 'Disables server verification, so anyone on
-                            the path can read and modify traffic. For testing only.
-                            Default: false.'
+                            the path can read and modify traffic. Default: false.'
                           type: boolean
                         maxVersion:
                           description: Maximum TLS version. Defaults to `TLSv1.3`.
@@ -5290,18 +4805,15 @@ spec:
                           - TLSv1.3
                           type: string
                         serverName:
-                          description: |-
-                            Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                            `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
+                          description: Name to verify in the server's certificate
+                            and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc`
+                            for a Service, or the IP of a static address.
                           maxLength: 253
                           nullable: true
                           pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                           type: string
                         startTls:
-                          description: |-
-                            Negotiates TLS within the backends' protocol. Postgres uses SSLRequest, which all PostgreSQL and
-                            CockroachDB versions support. If unset, TLS starts immediately. PostgreSQL accepts that only from
-                            version 17, and only with `protocol: Postgres`.
+                          description: Negotiates TLS within the backends' protocol.
                           enum:
                           - Postgres
                           - null
@@ -5322,21 +4834,14 @@ spec:
                           || (has(self.insecureSkipVerify) ? self.insecureSkipVerify
                           : false))'
                     backends:
-                      description: |-
-                        Backend sources, balanced as one set. If routes are set, these backends serve clients that match no
-                        route or do not use TLS; if there are no backends, such clients are disconnected. Defaults to the
-                        captured Service or host, if any.
+                      description: Backend sources, balanced as one set. Defaults
+                        to the captured Service or host, if any.
                       items:
-                        description: A source of backends. Exactly one of `service`,
-                          `addresses` and `dns` must be set.
                         properties:
                           addresses:
                             description: Static addresses, `ip:port`, with ranges
                               such as `10.9.0.{1...4}:9000`.
                             items:
-                              description: ip:port (IPv6 in brackets) or unix:/path.
-                                {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                to four addresses.
                               maxLength: 80
                               not:
                                 not:
@@ -5388,9 +4893,7 @@ spec:
                             nullable: true
                             properties:
                               groupBy:
-                                description: |-
-                                  How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                  addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
+                                description: How addresses are grouped into backends.
                                   Defaults to `Address`.
                                 enum:
                                 - Address
@@ -5402,25 +4905,19 @@ spec:
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
                               port:
-                                description: |-
-                                  Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                  port.
+                                description: Port to use with each address.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
-                                description: |-
-                                  Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                  backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                  names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
                                 type: string
                               refresh:
-                                description: |-
-                                  Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                  to `5m`.
+                                description: Maximum time between lookups, regardless
+                                  of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -5434,19 +4931,16 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service.
+                            description: The endpoints of a Kubernetes Service. Fields
+                              as in spec.http.service.
                             nullable: true
                             properties:
                               name:
-                                description: Name of the Service.
                                 maxLength: 63
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               namespace:
-                                description: |-
-                                  Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                  allow access with the `sidecar.io/export-to` annotation.
                                 maxLength: 63
                                 minLength: 1
                                 nullable: true
@@ -5456,8 +4950,6 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: Number or name of the Service port (not
-                                  the target port).
                                 maxLength: 63
                                 maximum: 65535
                                 minimum: 1
@@ -5468,9 +4960,9 @@ spec:
                             - port
                             type: object
                           weight:
-                            description: |-
-                              Weight of each backend from this source, relative to the other backends of the site. A backend with
-                              weight 0 gets no new requests, but finishes those in flight. Default: 1.
+                            description: 'Weight of each backend from this source,
+                              relative to the other backends of the site. Default:
+                              1.'
                             maximum: 1000
                             minimum: 0
                             type: integer
@@ -5483,10 +4975,7 @@ spec:
                       type: array
                       x-kubernetes-list-type: atomic
                     balance:
-                      description: |-
-                        Load balancing algorithm. LeastConnections picks the backend with the fewest connections relative to
-                        its weight. TwoChoices picks the less loaded of two random backends. RoundRobin rotates through all
-                        backends. Random picks a backend at random. SourceHash hashes the client address. Default: LeastConnections.
+                      description: 'Load balancing algorithm. Default: LeastConnections.'
                       enum:
                       - LeastConnections
                       - TwoChoices
@@ -5495,21 +4984,27 @@ spec:
                       - SourceHash
                       type: string
                     connectTries:
-                      description: |-
-                        Number of backends to try before disconnecting the client. Backends that refuse the connection or are
-                        unroutable do not count. Default: 3.
+                      description: 'Number of backends to try before disconnecting
+                        the client. Default: 3.'
                       maximum: 100
                       minimum: 1
                       type: integer
                     health:
-                      description: |-
-                        Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is
-                        set.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            tls:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              tls:
+                                not: {}
+                      description: Active health checks for each backend. Defaults
+                        to a TCP connect every 5s, over TLS if backendTls is set.
                       properties:
                         enabled:
-                          description: |-
-                            Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
-                            connects (see outlierDetection). Default: true.
+                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
                           description: 'Number of consecutive successful checks that
@@ -5518,9 +5013,7 @@ spec:
                           minimum: 1
                           type: integer
                         http:
-                          description: |-
-                            Sends an HTTP GET, often to another port. For example, CockroachDB reports draining at
-                            `/health?ready=1`, which a TCP connect check cannot detect.
+                          description: Sends an HTTP GET, often to another port.
                           nullable: true
                           properties:
                             expectedStatuses:
@@ -5530,8 +5023,6 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: A status code such as 200, or a range
-                                  such as 200-299.
                                 maxLength: 7
                                 maximum: 599
                                 minimum: 100
@@ -5576,24 +5067,20 @@ spec:
                           minimum: 0
                           type: integer
                         mysql:
-                          description: |-
-                            Logs in to a MySQL or MariaDB server. Use this instead of a TCP connect, because these servers block
-                            hosts that connect without logging in.
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
-                              description: |-
-                                User to log in as. Create this user with no password and no privileges, or the server will log every
-                                check. Default: sidecar.
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
-                          description: |-
-                            Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. This
-                            prevents an outage when load makes all checks fail. Backends in the wrong role are never used. Default: true.
+                          description: 'Panic mode: if no healthy backend is left,
+                            uses backends that fail checks but accept connections.
+                            Default: true.'
                           type: boolean
                         port:
                           description: Port to send checks to. Defaults to the backend's
@@ -5603,9 +5090,8 @@ spec:
                           nullable: true
                           type: integer
                         postgres:
-                          description: |-
-                            Checks that a PostgreSQL server accepts sessions, and optionally its role. Passwords use SCRAM or MD5,
-                            or cleartext only over TLS.
+                          description: Checks that a PostgreSQL server accepts sessions,
+                            and optionally its role.
                           nullable: true
                           properties:
                             database:
@@ -5617,19 +5103,15 @@ spec:
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
-                              description: Secret with the password. Changes take
-                                effect within about a minute.
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5638,9 +5120,7 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Logs in and requires this role. Primary accepts writes; Replica is in recovery and read-only. A server
-                                in another role gets no traffic, even if it is the only one.
+                              description: Logs in and requires this role.
                               enum:
                               - Primary
                               - Replica
@@ -5648,33 +5128,27 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: 'User to log in as. The user requires only
-                                the CONNECT privilege. Default: sidecar.'
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
-                          description: |-
-                            Checks that a Redis server responds, and optionally its role. The password is sent in cleartext, so
-                            use TLS on untrusted networks.
+                          description: Checks that a Redis server responds, and optionally
+                            its role.
                           nullable: true
                           properties:
                             passwordSecret:
-                              description: Secret with the password. Changes take
-                                effect within about a minute.
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5683,9 +5157,7 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Requires this role, as reported by ROLE. Master accepts writes; Replica replicates from a master. A
-                                server in another role gets no traffic, even if it is the only one.
+                              description: Requires this role, as reported by ROLE.
                               enum:
                               - Master
                               - Replica
@@ -5709,25 +5181,19 @@ spec:
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         tls:
-                          description: |-
-                            TLS settings for the check, overriding backendTls. Use them when the application, not the sidecar,
-                            originates TLS. PostgreSQL checks negotiate TLS with SSLRequest.
+                          description: TLS settings for the check, overriding backendTls.
+                            Fields as in spec.tcp.backendTls.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to
-                                verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5736,12 +5202,9 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with
-                                a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5750,18 +5213,10 @@ spec:
                               - name
                               type: object
                             identity:
-                              description: |-
-                                Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                only in a site's `tls` and a TCP listener's backendTls.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: |-
-                                    ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                    in the Services' namespaces. Required for `addresses` and `dns` backends.
                                   items:
-                                    description: A ServiceAccount as NAMESPACE/NAME,
-                                      such as shop/web, or shop/* for a whole namespace.
                                     maxLength: 317
                                     pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                     type: string
@@ -5772,26 +5227,18 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone
-                                on the path can read and modify traffic. For testing
-                                only. Default: false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: |-
-                                Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -5811,31 +5258,26 @@ spec:
                               has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                               ? self.insecureSkipVerify : false))'
                         udp:
-                          description: Sends a datagram and waits for a reply. Only
-                            for UDP listeners.
+                          description: Sends a datagram and waits for a reply. See
+                            the policy reference.
                           nullable: true
                           properties:
                             expect:
-                              description: Expected reply prefix, as text. If neither
-                                `expect` nor `expectHex` is set, any reply passes.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
-                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
-                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
-                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -5848,9 +5290,8 @@ spec:
                               one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
-                          description: |-
-                            Number of consecutive failed checks that mark a backend down. With 1, detection takes at most
-                            `interval` plus `timeout`. Default: 1.
+                          description: 'Number of consecutive failed checks that mark
+                            a backend down. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -5871,10 +5312,8 @@ spec:
                           tls.identity'
                         rule: '!has(self.tls) || !has(self.tls.identity)'
                     hostnames:
-                      description: |-
-                        Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
-                        resolves to this listener, so its other ports work only if other listeners serve them. Use one
-                        listener per name.
+                      description: Intercepts traffic to an external host such as
+                        `db.example.com` on `port`.
                       items:
                         maxLength: 253
                         minLength: 1
@@ -5895,9 +5334,8 @@ spec:
                       description: 'TCP keepalive: detects dead peers on idle connections.'
                       properties:
                         after:
-                          description: |-
-                            Idle time before the first probe. Set it below the idle timeout of any firewalls and cloud load
-                            balancers on the path. Default: 30s.
+                          description: 'Idle time before the first probe. Default:
+                            30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -5925,40 +5363,28 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     onBackendDown:
-                      description: |-
-                        How to handle open connections to a backend that is marked down. Keep leaves them open. Close closes
-                        them, so that clients reconnect to another backend. Default: Keep.
+                      description: 'How to handle open connections to a backend that
+                        is marked down. Default: Keep.'
                       enum:
                       - Keep
                       - Close
                       type: string
                     outlierDetection:
-                      description: |-
-                        Passive health checks. Temporarily ejects a backend after consecutive failures while other backends
-                        succeed. A failure is a connection that is refused, or dropped before the backend's first byte.
+                      description: Passive health checks. Fields as in spec.http.outlierDetection.
                       properties:
                         baseEjectionTime:
-                          description: 'Duration of the first ejection. Each consecutive
-                            ejection is longer by this amount. Default: 30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         consecutiveErrors:
-                          description: 'Number of consecutive failures that eject
-                            a backend. 0 disables ejection. Default: 5.'
                           maximum: 1000
                           minimum: 0
                           type: integer
                         maxEjectedPercent:
-                          description: |-
-                            Maximum percentage of a site's usable backends that can be ejected, rounded down. For example, 50
-                            allows one ejection among two or three backends. The last backend of the last site is never ejected. Default: 50.
                           maximum: 100
                           minimum: 0
                           type: integer
                         maxEjectionTime:
-                          description: 'Maximum duration of an ejection. Default:
-                            5m.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -5971,9 +5397,7 @@ spec:
                           ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
                           ? self.maxEjectionTime : ''5m''))'
                     port:
-                      description: |-
-                        Port to listen on. Omit it for a Unix socket, and in a policy if `service` is set. Port 15470 is
-                        reserved.
+                      description: Port to listen on.
                       maximum: 65535
                       minimum: 1
                       nullable: true
@@ -5983,27 +5407,22 @@ spec:
                           /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     protocol:
-                      description: |-
-                        Application protocol to inspect. If unset, traffic is not inspected. With Postgres, cancel requests
-                        reach the server that runs the query. Setting `startTls` implies this field.
+                      description: Application protocol to inspect.
                       enum:
                       - Postgres
                       - null
                       nullable: true
                       type: string
                     proxyProtocol:
-                      description: PROXY protocol settings. Proxies use this protocol
-                        to pass on the client address.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
-                          description: |-
-                            Requires a PROXY protocol v1 or v2 header and closes connections without one. Clients can claim any
-                            address, so use it only if nothing but a proxy can reach the listener. Default: false.
+                          description: 'Requires a PROXY protocol v1 or v2 header
+                            and closes connections without one. Default: false.'
                           type: boolean
                         send:
-                          description: |-
-                            PROXY protocol version to send to backends, before any TLS handshake. If unset, they see the sidecar's
-                            address.
+                          description: PROXY protocol version to send to backends,
+                            before any TLS handshake.
                           enum:
                           - V1
                           - V2
@@ -6012,9 +5431,9 @@ spec:
                           type: string
                       type: object
                     rebalance:
-                      description: |-
-                        When a backend joins or recovers, closes excess connections to other backends, longest idle first, so
-                        that clients reconnect. If unset, existing connections stay where they are.
+                      description: When a backend joins or recovers, closes excess
+                        connections to other backends, longest idle first, so that
+                        clients reconnect.
                       nullable: true
                       properties:
                         connectionsPerSecond:
@@ -6024,10 +5443,8 @@ spec:
                           minimum: 1
                           type: integer
                         quiet:
-                          description: |-
-                            Minimum idle time before rebalancing closes a connection. To avoid interrupting a query, the last data
-                            must have come from the backend. Closing rolls back an open transaction, so set this above the longest
-                            pause within a transaction. Default: 5s.
+                          description: 'Minimum idle time before rebalancing closes
+                            a connection. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -6039,22 +5456,14 @@ spec:
                       description: Routes connections by TLS server name (SNI), without
                         terminating TLS.
                       items:
-                        description: Backends for connections with a matching TLS
-                          server name.
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
+                            description: Backend sources, balanced as one set. Fields
+                              as in spec.tcp.backends.
                             items:
-                              description: A source of backends. Exactly one of `service`,
-                                `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges
-                                    such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path.
-                                      {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                      to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -6103,44 +5512,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved
-                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -6154,19 +5546,14 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -6176,8 +5563,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port).
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -6188,9 +5573,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -6215,12 +5597,9 @@ spec:
                                 a route: choose another name'
                               rule: self != 'all'
                           serverNames:
-                            description: |-
-                              Server names to match, such as `a.example.com`, or `*.example.com` for all subdomains. Exact names win
-                              over wildcards, and longer wildcards over shorter ones. Names must be unique across routes.
+                            description: Server names to match, such as `a.example.com`,
+                              or `*.example.com` for all subdomains.
                             items:
-                              description: A server name such as a.example.com, or
-                                *.example.com for subdomains.
                               maxLength: 253
                               pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
                               type: string
@@ -6240,22 +5619,17 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: |-
-                        Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
-                        change. Omit `address` and `port`. The Service's other ports are passed through. Requires
-                        `injection.mode` to resolve to `Native`, and affects only new pods.
+                      description: 'Intercepts traffic to a Service: its DNS names
+                        resolve to this listener, so application URLs need not change.
+                        Fields as in spec.http.service.'
                       nullable: true
                       properties:
                         name:
-                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: |-
-                            Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                            allow access with the `sidecar.io/export-to` annotation.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -6265,8 +5639,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Number or name of the Service port (not the
-                            target port).
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -6277,26 +5649,16 @@ spec:
                       - port
                       type: object
                     sites:
-                      description: |-
-                        Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
-                        connections.
+                      description: Sites in failover order, instead of `backends`.
                       items:
-                        description: A group of backends in the failover order of
-                          a TCP or UDP listener.
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
+                            description: Backend sources, balanced as one set. Fields
+                              as in spec.tcp.backends.
                             items:
-                              description: A source of backends. Exactly one of `service`,
-                                `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges
-                                    such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path.
-                                      {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                      to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -6345,44 +5707,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved
-                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -6396,19 +5741,14 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -6418,8 +5758,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port).
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -6430,9 +5768,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -6467,9 +5802,8 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     slowStart:
-                      description: |-
-                        Time over which a new or recovered backend ramps up from 10% to its full share of new connections.
-                        Disabled by default.
+                      description: Time over which a new or recovered backend ramps
+                        up from 10% to its full share of new connections.
                       maxLength: 32
                       nullable: true
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -6479,22 +5813,20 @@ spec:
                       properties:
                         connect:
                           description: 'Timeout for connecting to a backend, including
-                            TLS. Another backend is then tried. Default: 5s.'
+                            TLS. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: |-
-                            Closes a connection with no traffic in either direction for this long. Pooled connections can be idle
-                            for a long time. `0s` disables the timeout. Default: 1h.
+                          description: 'Closes a connection with no traffic in either
+                            direction for this long. Default: 1h.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         user:
-                          description: |-
-                            Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long
-                            because the peer is dead or not reading. If unset, the kernel drops dead peers after about 15 minutes,
-                            and stalled readers are subject to `idle`.
+                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection
+                            if sent data is unacknowledged for this long because the
+                            peer is dead or not reading.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -6505,18 +5837,34 @@ spec:
                         rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'')
                           && (!has(self.user) || self.user.matches(''[1-9]''))'
                     tls:
-                      description: Terminates client TLS. If unset, traffic passes
-                        through unchanged, encrypted or not.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            clientCa:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              clientCa:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Terminates client TLS.
                       nullable: true
                       properties:
                         certificateSecret:
-                          description: |-
-                            Secret of type `kubernetes.io/tls`, such as one from cert-manager. Renewed certificates are loaded
-                            without a restart.
+                          description: Secret of type `kubernetes.io/tls`, such as
+                            one from cert-manager.
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -6526,29 +5874,22 @@ spec:
                           type: object
                         clientCa:
                           description: Requests client certificates (mutual TLS).
+                            Fields as in spec.http.tls.clientCa.
                           nullable: true
                           properties:
                             mode:
-                              description: |-
-                                Required rejects clients without a certificate; Optional accepts them. Untrusted certificates are
-                                always rejected. Default: Required.
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
-                              description: Secret with the CA certificates used to
-                                verify clients.
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -6560,17 +5901,12 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: |-
-                            Uses the sidecar's operator-issued identity as the certificate. Only clients whose sidecar runs as one
-                            of these ServiceAccounts may connect.
+                          description: Uses the sidecar's operator-issued identity
+                            as the certificate. Fields as in spec.http.tls.identity.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
-                                or `NAMESPACE/*` for a whole namespace.'
                               items:
-                                description: A ServiceAccount as NAMESPACE/NAME, such
-                                  as shop/web, or shop/* for a whole namespace.
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                 type: string
@@ -6587,24 +5923,19 @@ spec:
                           - TLSv1.3
                           type: string
                         plainText:
-                          description: |-
-                            How to handle clients that do not request TLS. Refuse returns an error that asks for TLS. Allow serves
-                            them in plaintext without a certificate, regardless of `clientCa`. Defaults to `Refuse`.
+                          description: How to handle clients that do not request TLS.
+                            Defaults to `Refuse`.
                           enum:
                           - Refuse
                           - Allow
                           type: string
                         selfSigned:
                           description: Uses a self-signed certificate that each sidecar
-                            generates at startup.
+                            generates at startup. Fields as in spec.http.tls.selfSigned.
                           nullable: true
                           properties:
                             hosts:
-                              description: Host names and IP addresses to include
-                                in the certificate.
                               items:
-                                description: A DNS name such as s3.example.com, without
-                                  scheme or port.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
@@ -6615,10 +5946,7 @@ spec:
                           - hosts
                           type: object
                         startTls:
-                          description: |-
-                            Lets clients negotiate TLS within their protocol. Postgres uses SSLRequest, which all clients support
-                            (`sslmode=require` or stricter), and also accepts direct TLS (`sslnegotiation=direct`). If unset, TLS
-                            starts with the first byte.
+                          description: Lets clients negotiate TLS within their protocol.
                           enum:
                           - Postgres
                           - null
@@ -6634,9 +5962,8 @@ spec:
                           define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     trafficDistribution:
-                      description: |-
-                        Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
-                        PreferSameZone always prefers them, and None ignores zones. Default: Auto.
+                      description: 'Whether to prefer backends in the pod''s zone.
+                        Default: Auto.'
                       enum:
                       - Auto
                       - PreferSameZone
@@ -6711,59 +6038,39 @@ spec:
                     && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
                     has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
               udp:
-                description: |-
-                  UDP listeners that the sidecar opens for the application. Each client's datagrams are proxied to one
-                  backend.
+                description: UDP listeners that the sidecar opens for the application.
+                  Each client's datagrams are proxied to one backend.
                 items:
-                  description: A local address whose UDP datagrams are proxied to
-                    backends.
                   properties:
                     accessLog:
                       description: Logs one line to standard output when a session
-                        ends. Disabled by default.
+                        ends. Fields as in spec.tcp.accessLog.
                       nullable: true
                       properties:
                         errorsOnly:
-                          description: Logs only connections and sessions that ended
-                            abnormally. Their log lines have a `cause` field.
                           type: boolean
                         format:
-                          description: |-
-                            Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                            have the same fields. Default: Json.
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
-                          description: |-
-                            Logs one in this many connections or sessions, chosen at random. Abnormal terminations are always
-                            logged. Default: 1.
                           maximum: 1000000
                           minimum: 1
                           type: integer
                       type: object
                     address:
-                      description: |-
-                        IP address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
-                        also serves remote clients. Default: 127.0.0.1.
+                      description: 'IP address to listen on. Default: 127.0.0.1.'
                       maxLength: 15
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
                       type: string
                     backends:
                       description: Backend sources, balanced as one set. Defaults
-                        to the captured Service or host.
+                        to the captured Service or host. Fields as in spec.tcp.backends.
                       items:
-                        description: A source of backends. Exactly one of `service`,
-                          `addresses` and `dns` must be set.
                         properties:
                           addresses:
-                            description: Static addresses, `ip:port`, with ranges
-                              such as `10.9.0.{1...4}:9000`.
                             items:
-                              description: ip:port (IPv6 in brackets) or unix:/path.
-                                {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                to four addresses.
                               maxLength: 80
                               not:
                                 not:
@@ -6810,44 +6117,27 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           dns:
-                            description: The addresses of a DNS name, re-resolved
-                              when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
-                                description: |-
-                                  How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                  addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
                                 type: string
                               host:
-                                description: DNS name to resolve.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
                               port:
-                                description: |-
-                                  Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                  port.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
-                                description: |-
-                                  Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                  backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                  names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
                                 type: string
                               refresh:
-                                description: |-
-                                  Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                  to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -6861,19 +6151,14 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
-                                description: Name of the Service.
                                 maxLength: 63
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               namespace:
-                                description: |-
-                                  Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                  allow access with the `sidecar.io/export-to` annotation.
                                 maxLength: 63
                                 minLength: 1
                                 nullable: true
@@ -6883,8 +6168,6 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: Number or name of the Service port (not
-                                  the target port).
                                 maxLength: 63
                                 maximum: 65535
                                 minimum: 1
@@ -6895,9 +6178,6 @@ spec:
                             - port
                             type: object
                           weight:
-                            description: |-
-                              Weight of each backend from this source, relative to the other backends of the site. A backend with
-                              weight 0 gets no new requests, but finishes those in flight. Default: 1.
                             maximum: 1000
                             minimum: 0
                             type: integer
@@ -6912,8 +6192,7 @@ spec:
                       x-kubernetes-list-type: atomic
                     balance:
                       description: 'Load balancing algorithm for client sessions.
-                        LeastConnections treats each session as a connection. Default:
-                        LeastConnections.'
+                        Default: LeastConnections.'
                       enum:
                       - LeastConnections
                       - TwoChoices
@@ -6922,37 +6201,34 @@ spec:
                       - SourceHash
                       type: string
                     health:
-                      description: |-
-                        Active health checks for each backend: a datagram, or a TCP or HTTP check on `port`. Disabled by
-                        default. UDP alone does not reveal whether a server is listening.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            tls:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              tls:
+                                not: {}
+                      description: 'Active health checks for each backend: a datagram,
+                        or a TCP or HTTP check on `port`. Fields as in spec.tcp.health.'
                       nullable: true
                       properties:
                         enabled:
-                          description: |-
-                            Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
-                            connects (see outlierDetection). Default: true.
                           type: boolean
                         healthyThreshold:
-                          description: 'Number of consecutive successful checks that
-                            mark a backend up. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
                         http:
-                          description: |-
-                            Sends an HTTP GET, often to another port. For example, CockroachDB reports draining at
-                            `/health?ready=1`, which a TCP connect check cannot detect.
                           nullable: true
                           properties:
                             expectedStatuses:
-                              description: 'Status codes that count as healthy, each
-                                a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: A status code such as 200, or a range
-                                  such as 200-299.
                                 maxLength: 7
                                 maximum: 599
                                 minimum: 100
@@ -6968,15 +6244,12 @@ spec:
                                 rule: self.all(entry, [entry].all(range, string(range).size()
                                   < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                             host:
-                              description: Host header. Defaults to the backend's
-                                address.
                               maxLength: 259
                               minLength: 1
                               nullable: true
                               pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
                               type: string
                             path:
-                              description: Path to request.
                               maxLength: 1024
                               minLength: 1
                               pattern: ^/[!-~]*$
@@ -6985,72 +6258,47 @@ spec:
                           - path
                           type: object
                         interval:
-                          description: 'Interval between checks of a backend. Default:
-                            5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         jitterPercent:
-                          description: 'Random jitter as a percentage of the interval,
-                            to spread out checks from many sidecars. Default: 10.'
                           maximum: 100
                           minimum: 0
                           type: integer
                         mysql:
-                          description: |-
-                            Logs in to a MySQL or MariaDB server. Use this instead of a TCP connect, because these servers block
-                            hosts that connect without logging in.
                           nullable: true
                           properties:
                             user:
-                              description: |-
-                                User to log in as. Create this user with no password and no privileges, or the server will log every
-                                check. Default: sidecar.
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
-                          description: |-
-                            Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. This
-                            prevents an outage when load makes all checks fail. Backends in the wrong role are never used. Default: true.
                           type: boolean
                         port:
-                          description: Port to send checks to. Defaults to the backend's
-                            port.
                           maximum: 65535
                           minimum: 1
                           nullable: true
                           type: integer
                         postgres:
-                          description: |-
-                            Checks that a PostgreSQL server accepts sessions, and optionally its role. Passwords use SCRAM or MD5,
-                            or cleartext only over TLS.
                           nullable: true
                           properties:
                             database:
-                              description: Database to connect to. Defaults to the
-                                user name.
                               maxLength: 128
                               minLength: 1
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
-                              description: Secret with the password. Changes take
-                                effect within about a minute.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -7059,9 +6307,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Logs in and requires this role. Primary accepts writes; Replica is in recovery and read-only. A server
-                                in another role gets no traffic, even if it is the only one.
                               enum:
                               - Primary
                               - Replica
@@ -7069,33 +6314,23 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: 'User to log in as. The user requires only
-                                the CONNECT privilege. Default: sidecar.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
-                          description: |-
-                            Checks that a Redis server responds, and optionally its role. The password is sent in cleartext, so
-                            use TLS on untrusted networks.
                           nullable: true
                           properties:
                             passwordSecret:
-                              description: Secret with the password. Changes take
-                                effect within about a minute.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -7104,9 +6339,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Requires this role, as reported by ROLE. Master accepts writes; Replica replicates from a master. A
-                                server in another role gets no traffic, even if it is the only one.
                               enum:
                               - Master
                               - Replica
@@ -7114,7 +6346,6 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               minLength: 1
                               nullable: true
@@ -7125,30 +6356,21 @@ spec:
                           - message: user needs passwordSecret
                             rule: '!has(self.user) || has(self.passwordSecret)'
                         timeout:
-                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         tls:
-                          description: |-
-                            TLS settings for the check, overriding backendTls. Use them when the application, not the sidecar,
-                            originates TLS. PostgreSQL checks negotiate TLS with SSLRequest.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to
-                                verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -7157,12 +6379,9 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with
-                                a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -7171,18 +6390,10 @@ spec:
                               - name
                               type: object
                             identity:
-                              description: |-
-                                Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                only in a site's `tls` and a TCP listener's backendTls.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: |-
-                                    ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                    in the Services' namespaces. Required for `addresses` and `dns` backends.
                                   items:
-                                    description: A ServiceAccount as NAMESPACE/NAME,
-                                      such as shop/web, or shop/* for a whole namespace.
                                     maxLength: 317
                                     pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                     type: string
@@ -7193,26 +6404,18 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone
-                                on the path can read and modify traffic. For testing
-                                only. Default: false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: |-
-                                Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -7232,31 +6435,24 @@ spec:
                               has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                               ? self.insecureSkipVerify : false))'
                         udp:
-                          description: Sends a datagram and waits for a reply. Only
-                            for UDP listeners.
                           nullable: true
                           properties:
                             expect:
-                              description: Expected reply prefix, as text. If neither
-                                `expect` nor `expectHex` is set, any reply passes.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
-                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
-                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
-                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -7269,9 +6465,6 @@ spec:
                               one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
-                          description: |-
-                            Number of consecutive failed checks that mark a backend down. With 1, detection takes at most
-                            `interval` plus `timeout`. Default: 1.
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -7292,10 +6485,8 @@ spec:
                           tls.identity'
                         rule: '!has(self.tls) || !has(self.tls.identity)'
                     hostnames:
-                      description: |-
-                        Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
-                        resolves to this listener, so its other ports work only if other listeners serve them. Use one
-                        listener per name.
+                      description: Intercepts traffic to an external host such as
+                        `db.example.com` on `port`.
                       items:
                         maxLength: 253
                         minLength: 1
@@ -7313,8 +6504,7 @@ spec:
                           be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     maxSessions:
-                      description: 'Maximum concurrent sessions. At the limit, each
-                        new session evicts the longest-idle one. Default: 16384.'
+                      description: 'Maximum concurrent sessions. Default: 16384.'
                       maximum: 1048576
                       minimum: 1
                       type: integer
@@ -7325,28 +6515,22 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     port:
-                      description: Port to listen on. In a policy, omit it if `service`
-                        is set.
+                      description: Port to listen on.
                       maximum: 65535
                       minimum: 1
                       type: integer
                     service:
-                      description: |-
-                        Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
-                        change. Omit `address` and `port`. The Service's other ports are passed through. Requires
-                        `injection.mode` to resolve to `Native`, and affects only new pods.
+                      description: 'Intercepts traffic to a Service: its DNS names
+                        resolve to this listener, so application URLs need not change.
+                        Fields as in spec.http.service.'
                       nullable: true
                       properties:
                         name:
-                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: |-
-                            Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                            allow access with the `sidecar.io/export-to` annotation.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -7356,8 +6540,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Number or name of the Service port (not the
-                            target port).
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -7377,26 +6559,15 @@ spec:
                       - message: sessionTimeout must be longer than zero
                         rule: self.matches('[1-9]')
                     sites:
-                      description: |-
-                        Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
-                        sessions. Set `health` too, so that the sidecar can tell when a site is down.
+                      description: Sites in failover order, instead of `backends`.
+                        Fields as in spec.tcp.sites.
                       items:
-                        description: A group of backends in the failover order of
-                          a TCP or UDP listener.
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
                             items:
-                              description: A source of backends. Exactly one of `service`,
-                                `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges
-                                    such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path.
-                                      {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                      to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -7445,44 +6616,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved
-                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -7496,19 +6650,14 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -7518,8 +6667,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port).
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -7530,9 +6677,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -7547,7 +6691,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           name:
-                            description: Name of the site in logs and metrics.
                             maxLength: 63
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -7567,9 +6710,8 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     trafficDistribution:
-                      description: |-
-                        Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
-                        PreferSameZone always prefers them, and None ignores zones. Default: Auto.
+                      description: 'Whether to prefer backends in the pod''s zone.
+                        Default: Auto.'
                       enum:
                       - Auto
                       - PreferSameZone
@@ -7698,45 +6840,23 @@ spec:
             properties:
               conditions:
                 default: []
-                description: |-
-                  Accepted, ResolvedRefs, Programmed and Ready are always present. Healthy, Enforced and Replaced appear
-                  only when not True, Conflicted only when True, and MutualTLS only with a mesh. Messages suggest a fix.
+                description: Accepted, ResolvedRefs, Programmed and Ready are always
+                  present. See the policy reference.
                 items:
-                  description: Condition contains details for one aspect of the current
-                    state of this API Resource.
                   properties:
                     lastTransitionTime:
-                      description: lastTransitionTime is the last time the condition
-                        transitioned from one status to another. This should be when
-                        the underlying condition changed.  If that is not known, then
-                        using the time when the API field changed is acceptable.
                       format: date-time
                       type: string
                     message:
-                      description: message is a human readable message indicating
-                        details about the transition. This may be an empty string.
                       type: string
                     observedGeneration:
-                      description: observedGeneration represents the .metadata.generation
-                        that the condition was set based upon. For instance, if .metadata.generation
-                        is currently 12, but the .status.conditions[x].observedGeneration
-                        is 9, the condition is out of date with respect to the current
-                        state of the instance.
                       format: int64
                       type: integer
                     reason:
-                      description: reason contains a programmatic identifier indicating
-                        the reason for the condition's last transition. Producers
-                        of specific condition types may define expected values and
-                        meanings for this field, and whether the values are considered
-                        a guaranteed API. The value should be a CamelCase string.
-                        This field may not be empty.
                       type: string
                     status:
-                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
-                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -7765,9 +6885,8 @@ spec:
                 description: Counts of the pods that this policy applies to.
                 properties:
                   behind:
-                    description: |-
-                      Matched pods whose sidecar container is up to date but is not running the current configuration. See
-                      the Programmed condition.
+                    description: Matched pods whose sidecar container is up to date
+                      but is not running the current configuration.
                     minimum: 0
                     type: integer
                   current:
@@ -7783,45 +6902,35 @@ spec:
                     type: integer
                   missed:
                     default: 0
-                    description: |-
-                      Matched pods that have no sidecar, because they were created before opting in or while injection was
-                      off. Restart them to get one.
+                    description: Matched pods that have no sidecar, because they were
+                      created before opting in or while injection was off.
                     minimum: 0
                     type: integer
                   outdated:
                     default: 0
                     description: Matched pods whose sidecar differs from that of new
-                      pods. Restart them to update.
+                      pods.
                     minimum: 0
                     type: integer
                   unknown:
-                    description: |-
-                      Pods whose sidecar is unreachable or has not reported yet. They are included in `current` because
-                      their annotations are up to date.
+                    description: Pods whose sidecar is unreachable or has not reported
+                      yet.
                     minimum: 0
                     type: integer
                 type: object
               replacements:
-                description: |-
-                  Pods that are being replaced or cannot be replaced. Reported only if injection.onMissed or
-                  injection.onChange is `Restart`.
+                description: Pods that are being replaced or cannot be replaced. See
+                  the policy reference.
                 items:
-                  description: An attempt to replace a pod whose sidecar does not
-                    match the policy.
                   properties:
                     controller:
-                      description: Reference to the controller, used to read its desired
-                        replica count.
                       nullable: true
                       properties:
                         apiVersion:
-                          description: API version of the object.
                           type: string
                         kind:
-                          description: Kind of the object.
                           type: string
                         name:
-                          description: Name of the object.
                           type: string
                       required:
                       - apiVersion
@@ -7829,49 +6938,31 @@ spec:
                       - name
                       type: object
                     different:
-                      description: Number of the owning controller's pods that did
-                        not match the policy.
                       minimum: 0
                       type: integer
                     generation:
-                      description: Generation of the policy.
                       format: int64
                       type: integer
                     message:
-                      description: The problem and a suggested fix.
                       nullable: true
                       type: string
                     namespace:
-                      description: Namespace of the pod.
                       type: string
                     owner:
-                      description: UID of the controller that replaces the pod. Empty
-                        if there is none.
                       type: string
                     pod:
-                      description: Name of the pod.
                       type: string
                     pods:
-                      description: Number of pods that the owning controller had.
                       minimum: 0
                       type: integer
                     revision:
-                      description: Revision of the controller's pod template, if its
-                        pods have one.
                       type: string
                     shape:
-                      description: Hash of the sidecar template expected in new pods.
                       type: string
                     since:
-                      description: When this state was entered.
                       format: date-time
                       type: string
                     state:
-                      description: |-
-                        Evicting: the pod was evicted, and further evictions wait until its replacement is ready. Refused: the
-                        API server denied the eviction for now. Unfit: a replacement would not help or would not be created.
-                        Unchanged: the replacement had the same sidecar. Bare: it had no sidecar. After Unchanged or Bare, the
-                        owner's pods are skipped. Late: no replacement became ready in time.
                       enum:
                       - Unchanged
                       - Bare
@@ -7881,7 +6972,6 @@ spec:
                       - Evicting
                       type: string
                     uid:
-                      description: UID of the pod.
                       type: string
                   required:
                   - different
@@ -7903,30 +6993,21 @@ spec:
                 x-kubernetes-list-type: map
               rollout:
                 description: Status of the image rollout, if injection.rollout is
-                  set.
+                  set. See the policy reference.
                 nullable: true
                 properties:
                   completedSince:
-                    description: |-
-                      Start time of a canary sidecar whose pod has completed. It still counts toward `rollout.window`, even
-                      after the pod is deleted.
                     format: date-time
                     nullable: true
                     type: string
                   failed:
-                    description: The pod whose sidecar failed, and the reason.
                     nullable: true
                     type: string
                   nextImage:
-                    description: Image being rolled out, or whose rollout was halted.
                     nullable: true
                     type: string
                   phase:
                     default: Stable
-                    description: |-
-                      Stable: no rollout is in progress. Canary: some new pods get the next image. Approving: the canary
-                      period is over, and the rollout waits for approvedImage. Halted: a canary sidecar failed, and no more
-                      pods get the image.
                     enum:
                     - Stable
                     - Canary
@@ -7934,13 +7015,11 @@ spec:
                     - Halted
                     type: string
                   since:
-                    description: Start time of a running canary sidecar.
                     format: date-time
                     nullable: true
                     type: string
                   stableImage:
                     default: ""
-                    description: Image for all new pods other than canaries.
                     type: string
                 type: object
             type: object
@@ -8012,17 +7091,45 @@ spec:
           unless a SidecarPolicy in their namespace applies.
         properties:
           spec:
+            allOf:
+            - anyOf:
+              - properties:
+                  capture:
+                    enum:
+                    - 'any but empty: set or remove this key'
+              - not:
+                  properties:
+                    capture:
+                      not: {}
+            - anyOf:
+              - properties:
+                  mesh:
+                    enum:
+                    - 'any but empty: set or remove this key'
+              - not:
+                  properties:
+                    mesh:
+                      not: {}
             description: Configures the sidecar for opted-in pods in this namespace.
             properties:
               awsCredentials:
+                allOf:
+                - anyOf:
+                  - properties:
+                      sessionPolicy:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        sessionPolicy:
+                          not: {}
                 description: Temporary AWS or MinIO credentials for the pod's containers,
                   instead of static secrets.
                 nullable: true
                 properties:
                   audience:
                     default: sts.amazonaws.com
-                    description: Audience of the pod's ServiceAccount token. The IAM
-                      role must trust this audience.
+                    description: Audience of the pod's ServiceAccount token.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -8033,13 +7140,11 @@ spec:
                     properties:
                       key:
                         default: ca.crt
-                        description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
                         minLength: 1
                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                         type: string
                       name:
-                        description: Name of the Secret.
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -8049,42 +7154,35 @@ spec:
                     type: object
                   duration:
                     default: 1h
-                    description: |-
-                      Lifetime of the credentials, from 15m to 12h. They are renewed when three quarters of this time have
-                      passed.
+                    description: Lifetime of the credentials, from 15m to 12h.
                     maxLength: 32
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   region:
-                    description: |-
-                      Region of the application, such as `eu-central-1`, which selects the STS endpoint. In a pod,
-                      containers that set no region receive it as `AWS_REGION` and `AWS_DEFAULT_REGION`.
+                    description: Region of the application, such as `eu-central-1`,
+                      which selects the STS endpoint.
                     maxLength: 64
                     minLength: 1
                     nullable: true
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   roleArn:
-                    description: |-
-                      Role to assume, such as `arn:aws:iam::123456789012:role/orders`. Required by AWS, and by MinIO only if
-                      it uses a role policy.
+                    description: Role to assume, such as `arn:aws:iam::123456789012:role/orders`.
                     maxLength: 2048
                     minLength: 20
                     nullable: true
                     pattern: ^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:[0-9]*:role/[-A-Za-z0-9+=,.@_/]+$
                     type: string
                   sessionPolicy:
-                    description: |-
-                      JSON session policy that further restricts the role. The application gets only the permissions that
-                      both allow.
+                    description: JSON session policy that further restricts the role.
                     maxLength: 2048
                     minLength: 1
                     nullable: true
                     type: string
                   sts:
-                    description: |-
-                      URL of the STS that exchanges the pod's token for credentials, such as a VPC endpoint or MinIO.
-                      Defaults to the endpoint for `region` in the role's partition.
+                    description: URL of the STS that exchanges the pod's token for
+                      credentials, such as a VPC endpoint or MinIO. Defaults to the
+                      endpoint for `region` in the role's partition.
                     maxLength: 2048
                     nullable: true
                     pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
@@ -8095,59 +7193,66 @@ spec:
                   rule: duration(self.duration) >= duration('15m') && duration(self.duration)
                     <= duration('12h')
               capture:
-                description: |-
-                  How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file.
-                  Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses
-                  an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
+                description: How the sidecar intercepts traffic to Services. HostsFile
+                  adds their names to the pod's hosts file. Redirect installs kernel
+                  rules for their IPs, so the application can listen on the same ports;
+                  it uses an init container with the `NET_ADMIN` capability. Defaults
+                  to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect
+                nullable: true
                 type: string
               combine:
-                description: |-
-                  Adds this policy's listeners to selected pods whose sidecar is configured by another policy. On
-                  conflict, the other policy's listener wins. If every policy that selects a pod sets `combine`, the
-                  first one is the main policy.
+                description: Adds this policy's listeners to selected pods whose sidecar
+                  is configured by another policy. On conflict, the other policy's
+                  listener wins. If every policy that selects a pod sets `combine`,
+                  the first one is the main policy.
                 type: boolean
               defaults:
                 description: Default values for policies in the selected namespaces.
                   A policy that sets only `defaults` matches no pods.
                 properties:
                   http:
-                    description: Defaults for unset fields of HTTP listeners. If several
-                      policies set defaults, the highest priority wins.
+                    allOf:
+                    - anyOf:
+                      - properties:
+                          maxBodySize:
+                            enum:
+                            - 'any but empty: set or remove this key'
+                      - not:
+                          properties:
+                            maxBodySize:
+                              not: {}
+                    - anyOf:
+                      - properties:
+                          rateLimits:
+                            enum:
+                            - 'any but empty: set or remove this key'
+                      - not:
+                          properties:
+                            rateLimits:
+                              not: {}
+                    description: Defaults for unset fields of HTTP listeners. Fields
+                      as in spec.http.
                     properties:
                       accessLog:
-                        description: Logs one line per request to standard output.
-                          Disabled by default.
                         nullable: true
                         properties:
                           errorsOnly:
-                            description: |-
-                              Logs only failures: a status of 400 or above, a missing or truncated response, or a failed check. If
-                              `statuses` is set, both filters apply.
                             type: boolean
                           format:
-                            description: |-
-                              Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                              have the same fields. Default: Json.
                             enum:
                             - Json
                             - Text
                             type: string
                           of:
-                            description: |-
-                              Events to log: requests, health checks or both. Health check entries have `kind: Check` and no client.
-                              Defaults to `Requests`.
                             enum:
                             - Requests
                             - Checks
                             - All
                             type: string
                           redact:
-                            description: |-
-                              Additional query parameters to redact, matched case-insensitively. Signatures, credentials, tokens,
-                              keys and passwords are always redacted.
                             items:
                               maxLength: 64
                               minLength: 1
@@ -8156,22 +7261,14 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           sampleOneIn:
-                            description: |-
-                              Logs one in this many requests, chosen at random. Health checks, local replies, and requests with no
-                              response or a status of 500 or above are always logged. Default: 1.
                             maximum: 1000000
                             minimum: 1
                             type: integer
                           statuses:
-                            description: |-
-                              Logs only requests whose status matches one of these codes or ranges, such as `500-599`. This excludes
-                              requests without a response. Defaults to all requests.
                             items:
                               anyOf:
                               - {}
                               - {}
-                              description: A status code such as 200, or a range such
-                                as 200-299.
                               maxLength: 7
                               maximum: 599
                               minimum: 100
@@ -8187,28 +7284,18 @@ spec:
                                 < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                         type: object
                       backendLimits:
-                        description: |-
-                          Concurrency limits per backend, for this sidecar. A backend at its limit is skipped. If all backends
-                          are full, requests immediately get 503 with Retry-After.
                         properties:
                           maxConnections:
-                            description: Maximum open connections per backend, including
-                              idle ones. Defaults to unlimited.
                             maximum: 1000000
                             minimum: 1
                             nullable: true
                             type: integer
                           maxPending:
-                            description: |-
-                              Per-backend limit on connections being established, and on requests waiting for those connections.
-                              Defaults to unlimited.
                             maximum: 1000000
                             minimum: 1
                             nullable: true
                             type: integer
                           maxRequests:
-                            description: Maximum in-flight requests per backend. Defaults
-                              to unlimited.
                             maximum: 1000000
                             minimum: 1
                             nullable: true
@@ -8218,10 +7305,6 @@ spec:
                         anyOf:
                         - {}
                         - {}
-                        description: |-
-                          Maximum request body size, such as `10Mi`; 0 allows no body. A larger body gets 413. The request is
-                          rejected immediately if Content-Length exceeds the limit, and is otherwise aborted mid-stream.
-                          Defaults to unlimited.
                         maxLength: 24
                         maximum: 999999999
                         minimum: 0
@@ -8229,51 +7312,32 @@ spec:
                         pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                         x-kubernetes-int-or-string: true
                       rateLimits:
-                        description: Request rate limits. A request that exceeds any
-                          of them gets 429.
                         items:
-                          description: Limits the request rate, responding with 429
-                            to excess requests. Each sidecar counts independently.
                           properties:
                             burst:
-                              description: Maximum burst of requests after an idle
-                                period. Defaults to the value of `requests`.
                               maximum: 100000
                               minimum: 1
                               nullable: true
                               type: integer
                             header:
-                              description: |-
-                                Header that groups requests when `scope` is `Header`, such as `X-Tenant`. Requests that lack the
-                                header form one group.
                               maxLength: 128
                               minLength: 1
                               nullable: true
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             name:
-                              description: Name of the limit in responses, metrics
-                                and errors. Unique within the listener.
                               maxLength: 63
                               minLength: 1
                               type: string
                             per:
-                              description: 'Period that `requests` applies to. At
-                                most 24h. Default: 1s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             requests:
-                              description: Number of requests allowed per period (see
-                                `per`).
                               maximum: 1000000
                               minimum: 1
                               type: integer
                             scope:
-                              description: |-
-                                How requests are grouped. Listener: all requests together. Client: per client address, or IPv6 /64.
-                                Header: per header value. User: per authenticated client name. A sidecar tracks about 16,000 groups at
-                                a time. Default: Listener.
                               enum:
                               - Listener
                               - Client
@@ -8297,34 +7361,26 @@ spec:
                               duration(''0s'') && duration((has(self.per) ? self.per
                               : ''1s'')) <= duration(''24h'')'
                         maxItems: 8
+                        nullable: true
                         type: array
                         x-kubernetes-list-map-keys:
                         - name
                         x-kubernetes-list-type: map
                       tracing:
-                        description: Traces each request using W3C Trace Context.
-                          If unset, trace headers are forwarded unchanged.
                         nullable: true
                         properties:
                           export:
-                            description: Sends a span for each sampled request to
-                              an OpenTelemetry collector.
                             nullable: true
                             properties:
                               headersSecret:
-                                description: 'Secret with headers for the collector,
-                                  such as an API key, one `Name: value` per line.'
                                 nullable: true
                                 properties:
                                   key:
-                                    description: 'Key in the Secret that holds the
-                                      headers. Default: headers.'
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                     type: string
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -8333,32 +7389,21 @@ spec:
                                 - name
                                 type: object
                               serviceName:
-                                description: 'Value of `service.name` in spans. Default:
-                                  sidecar.'
                                 maxLength: 255
                                 minLength: 1
                                 type: string
                               tls:
-                                description: |-
-                                  TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                  image).
                                 nullable: true
                                 properties:
                                   caSecret:
-                                    description: Secret with the CA certificates used
-                                      to verify the server. Defaults to the Mozilla
-                                      root CAs.
                                     nullable: true
                                     properties:
                                       key:
-                                        description: 'Key in the Secret that holds
-                                          the PEM certificates. Default: ca.crt.'
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
-                                        description: Name of the Secret.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -8367,13 +7412,9 @@ spec:
                                     - name
                                     type: object
                                   clientCertificateSecret:
-                                    description: Secret of type `kubernetes.io/tls`
-                                      with a client certificate, for servers that
-                                      require one.
                                     nullable: true
                                     properties:
                                       name:
-                                        description: Name of the Secret.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -8382,19 +7423,10 @@ spec:
                                     - name
                                     type: object
                                   identity:
-                                    description: |-
-                                      Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                      only in a site's `tls` and a TCP listener's backendTls.
                                     nullable: true
                                     properties:
                                       accounts:
-                                        description: |-
-                                          ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                          in the Services' namespaces. Required for `addresses` and `dns` backends.
                                         items:
-                                          description: A ServiceAccount as NAMESPACE/NAME,
-                                            such as shop/web, or shop/* for a whole
-                                            namespace.
                                           maxLength: 317
                                           pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                           type: string
@@ -8405,28 +7437,18 @@ spec:
                                         x-kubernetes-list-type: atomic
                                     type: object
                                   insecureSkipVerify:
-                                    description: 'Disables server verification, so
-                                      anyone on the path can read and modify traffic.
-                                      For testing only. Default: false.'
                                     type: boolean
                                   maxVersion:
-                                    description: Maximum TLS version. Defaults to
-                                      `TLSv1.3`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   minVersion:
-                                    description: Minimum TLS version. Defaults to
-                                      `TLSv1.2`.
                                     enum:
                                     - TLSv1.2
                                     - TLSv1.3
                                     type: string
                                   serverName:
-                                    description: |-
-                                      Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                      `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                     maxLength: 253
                                     nullable: true
                                     pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -8447,8 +7469,6 @@ spec:
                                     || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                                     ? self.insecureSkipVerify : false))'
                               url:
-                                description: URL of the collector's traces endpoint,
-                                  such as `http://collector.observability:4318/v1/traces`.
                                 maxLength: 2048
                                 pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                 type: string
@@ -8462,9 +7482,6 @@ spec:
                                 and TCP listeners: remove it'
                               rule: '!has(self.tls) || !has(self.tls.identity)'
                           sampleOneIn:
-                            description: |-
-                              Samples one in this many new traces, chosen at random. A trace that a client started keeps the
-                              client's sampling decision. Default: 1.
                             maximum: 1000000
                             minimum: 1
                             type: integer
@@ -8477,16 +7494,12 @@ spec:
                 nullable: true
                 properties:
                   items:
-                    description: |-
-                      The files to manage. Changes apply to running pods. However, a newly referenced ConfigMap, Secret or
-                      key is mounted only in new pods.
+                    description: The files to manage.
                     items:
-                      description: A managed file. Exactly one of `key`, `configMap`,
-                        `secret` and `template` must be set.
                       properties:
                         check:
-                          description: Format to validate the content against. Invalid
-                            content is rejected. Defaults to no validation.
+                          description: Format to validate the content against. Defaults
+                            to no validation.
                           enum:
                           - Json
                           - Yaml
@@ -8499,13 +7512,11 @@ spec:
                           nullable: true
                           properties:
                             key:
-                              description: Key that holds the content.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -8516,7 +7527,6 @@ spec:
                           type: object
                         key:
                           description: Key in the key-value store that holds the content.
-                            Any sidecar that shares the store can write it.
                           maxLength: 1024
                           minLength: 1
                           nullable: true
@@ -8525,8 +7535,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum content size. Larger content is rejected.
-                            Default: 1Mi.'
+                          description: 'Maximum content size. Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -8534,26 +7543,21 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         mode:
-                          description: |-
-                            File permissions, as a quoted string. Defaults to `"0644"`. In a pod, a mode that is not
-                            world-readable, such as `"0640"`, requires a `securityContext.fsGroup` that the application belongs
-                            to.
+                          description: File permissions, as a quoted string. Defaults
+                            to `"0644"`.
                           maxLength: 4
                           nullable: true
                           pattern: ^0[4-7][0-7]{2}$
                           type: string
                         path:
-                          description: |-
-                            Path of the file, relative to `mountPath` in a policy or `directory` in a configuration file. A
-                            trailing slash makes it a directory, with one file for each key-value store key that starts with
-                            `key`.
+                          description: Path of the file, relative to `mountPath` in
+                            a policy or `directory` in a configuration file.
                           maxLength: 200
                           pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
                           type: string
                         reload:
-                          description: |-
-                            How to notify the application when the file changes: by HTTP request or signal. If unset, the
-                            application must detect changes itself.
+                          description: 'How to notify the application when the file
+                            changes: by HTTP request or signal.'
                           nullable: true
                           properties:
                             method:
@@ -8571,9 +7575,8 @@ spec:
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
-                              description: |-
-                                Port on 127.0.0.1 to send the reload request to. The request is retried a few times until it gets a
-                                2xx status.
+                              description: Port on 127.0.0.1 to send the reload request
+                                to.
                               maximum: 65535
                               minimum: 1
                               nullable: true
@@ -8586,9 +7589,7 @@ spec:
                               nullable: true
                               type: string
                             signal:
-                              description: |-
-                                Signal to send. The process must run as the sidecar's user, which is 65532 in the sidecar image. A pod
-                                also requires `shareProcessNamespace: true`.
+                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -8597,9 +7598,8 @@ spec:
                               nullable: true
                               type: string
                             timeout:
-                              description: |-
-                                Timeout for the request, at least 1s. Defaults to `30s`. A timed-out request is not retried, since the
-                                application may still be loading.
+                              description: Timeout for the request, at least 1s. Defaults
+                                to `30s`.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -8611,19 +7611,15 @@ spec:
                             rule: has(self.port) != has(self.signal) && has(self.port)
                               == has(self.path) && has(self.signal) == has(self.process)
                         secret:
-                          description: |-
-                            Key of a Secret in the policy's namespace. The file stays in memory and is never written to the node's
-                            disk.
+                          description: Key of a Secret in the policy's namespace.
                           nullable: true
                           properties:
                             key:
-                              description: Key that holds the content.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -8638,40 +7634,31 @@ spec:
                           nullable: true
                           properties:
                             quietPeriod:
-                              description: |-
-                                Delays an update until no value has changed for this long, so that related changes take effect
-                                together. If values keep changing, the delay ends after four times this period. Disabled by default.
+                              description: Delays an update until no value has changed
+                                for this long, so that related changes take effect
+                                together.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             text:
-                              description: Jinja template. `{{ name }}` inserts a
-                                value, and `{{ (name | from_json).field }}` one of
-                                its fields.
+                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
-                              description: Template variables. The file is not updated
-                                while a variable without a `default` is missing.
+                              description: Template variables. See the policy reference.
                               items:
-                                description: A template variable. Exactly one source
-                                  must be set.
                                 properties:
                                   configMap:
-                                    description: Key of a ConfigMap in the policy's
-                                      namespace.
                                     nullable: true
                                     properties:
                                       key:
-                                        description: Key that holds the content.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
-                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -8681,46 +7668,33 @@ spec:
                                     - name
                                     type: object
                                   default:
-                                    description: Value to use while the source does
-                                      not exist.
                                     maxLength: 65536
                                     nullable: true
                                     type: string
                                   key:
-                                    description: Key in the key-value store that holds
-                                      the value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   name:
-                                    description: Variable name in the template.
                                     maxLength: 63
                                     minLength: 1
                                     pattern: ^[A-Za-z_][A-Za-z0-9_]*$
                                     type: string
                                   prefix:
-                                    description: Key prefix in the key-value store.
-                                      The variable is a sorted map from the rest of
-                                      each key to its value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   secret:
-                                    description: |-
-                                      Key of a Secret in the policy's namespace. The file stays in memory and is never written to the node's
-                                      disk.
                                     nullable: true
                                     properties:
                                       key:
-                                        description: Key that holds the content.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
-                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -8782,9 +7756,8 @@ spec:
                     type: string
                   startTimeout:
                     default: 30s
-                    description: |-
-                      How long startup waits for missing files; `0s` disables waiting. After that, the application starts
-                      without them and the sidecar reports them as missing.
+                    description: How long startup waits for missing files; `0s` disables
+                      waiting.
                     maxLength: 32
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
@@ -8809,40 +7782,78 @@ spec:
                 default: []
                 description: HTTP listeners that the sidecar opens for the application.
                 items:
-                  description: A local address on which the sidecar accepts HTTP requests,
-                    and the sites that serve them.
+                  allOf:
+                  - anyOf:
+                    - properties:
+                        authentication:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          authentication:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        maxBodySize:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          maxBodySize:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        rateLimits:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          rateLimits:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        tls:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          tls:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        trustedProxies:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          trustedProxies:
+                            not: {}
                   properties:
                     accessLog:
-                      description: Logs one line per request to standard output. Disabled
-                        by default.
+                      description: Logs one line per request to standard output.
                       nullable: true
                       properties:
                         errorsOnly:
-                          description: |-
-                            Logs only failures: a status of 400 or above, a missing or truncated response, or a failed check. If
-                            `statuses` is set, both filters apply.
+                          description: 'Logs only failures: a status of 400 or above,
+                            a missing or truncated response, or a failed check.'
                           type: boolean
                         format:
-                          description: |-
-                            Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                            have the same fields. Default: Json.
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         of:
-                          description: |-
-                            Events to log: requests, health checks or both. Health check entries have `kind: Check` and no client.
-                            Defaults to `Requests`.
+                          description: 'Events to log: requests, health checks or
+                            both. Defaults to `Requests`.'
                           enum:
                           - Requests
                           - Checks
                           - All
                           type: string
                         redact:
-                          description: |-
-                            Additional query parameters to redact, matched case-insensitively. Signatures, credentials, tokens,
-                            keys and passwords are always redacted.
+                          description: Additional query parameters to redact, matched
+                            case-insensitively.
                           items:
                             maxLength: 64
                             minLength: 1
@@ -8851,22 +7862,19 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         sampleOneIn:
-                          description: |-
-                            Logs one in this many requests, chosen at random. Health checks, local replies, and requests with no
-                            response or a status of 500 or above are always logged. Default: 1.
+                          description: 'Logs one in this many requests, chosen at
+                            random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
                         statuses:
-                          description: |-
-                            Logs only requests whose status matches one of these codes or ranges, such as `500-599`. This excludes
-                            requests without a response. Defaults to all requests.
+                          description: Logs only requests whose status matches one
+                            of these codes or ranges, such as `500-599`. Defaults
+                            to all requests.
                           items:
                             anyOf:
                             - {}
                             - {}
-                            description: A status code such as 200, or a range such
-                              as 200-299.
                             maxLength: 7
                             maximum: 599
                             minimum: 100
@@ -8882,43 +7890,58 @@ spec:
                               < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                       type: object
                     address:
-                      description: |-
-                        Address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
-                        also serves remote clients. `unix:/path` is a Unix socket; in a policy, it must be under one of
-                        `injection.volumeMounts`. Default: 127.0.0.1.
+                      description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
                       type: string
                     authentication:
-                      description: Authenticates and authorizes clients. If unset,
-                        all clients are allowed.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            allow:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              allow:
+                                not: {}
+                      description: Authenticates and authorizes clients.
                       nullable: true
                       properties:
                         allow:
-                          description: |-
-                            Authorization rules. To be allowed, an authenticated client must match at least one rule. Defaults to
-                            all authenticated clients.
+                          description: Authorization rules. Defaults to all authenticated
+                            clients.
                           items:
-                            description: Allows clients that match one of the names
-                              and all of the claims.
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  claims:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    claims:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  names:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    names:
+                                      not: {}
                             properties:
                               claims:
-                                description: Claims that must all match. Clients without
-                                  a token never match.
+                                description: Claims that must all match. See the policy
+                                  reference.
                                 items:
-                                  description: A claim that the token must have.
                                   properties:
                                     claim:
-                                      description: Claim name, such as `groups`. `a.b`
-                                        selects a nested claim unless a claim has
-                                        that exact name.
                                       maxLength: 256
                                       minLength: 1
                                       type: string
                                     values:
-                                      description: |-
-                                        The claim must equal one of these values, or be a list that contains one. `scope` and `scp` may be
-                                        space-separated. A leading or trailing `*` is a wildcard, as in `*@example.com`.
                                       items:
                                         maxLength: 512
                                         minLength: 1
@@ -8932,18 +7955,20 @@ spec:
                                   - values
                                   type: object
                                 maxItems: 8
+                                nullable: true
                                 type: array
                                 x-kubernetes-list-type: atomic
                               names:
-                                description: |-
-                                  Client names to allow: API key or Basic user names, token subjects (`sub`), or certificate common
-                                  names, DNS names, URIs and email addresses. A leading or trailing `*` is a wildcard, as in
-                                  `spiffe://example.org/ns/analytics/*`. Defaults to any name.
+                                description: 'Client names to allow: API key or Basic
+                                  user names, token subjects (`sub`), or certificate
+                                  common names, DNS names, URIs and email addresses.
+                                  Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
                                   type: string
                                 maxItems: 64
+                                nullable: true
                                 type: array
                                 x-kubernetes-list-type: atomic
                             type: object
@@ -8952,34 +7977,27 @@ spec:
                               rule: (has(self.names) && size(self.names) > 0) || (has(self.claims)
                                 && size(self.claims) > 0)
                           maxItems: 16
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         apiKeys:
                           description: Authenticates clients by an API key in a header.
+                            See the policy reference.
                           nullable: true
                           properties:
                             header:
-                              description: 'Header that carries the API key. In the
-                                Authorization header, a `Bearer` prefix is allowed.
-                                Default: X-Api-Key.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             secret:
-                              description: |-
-                                Secret with one client per line: a name, a space, and an API key of at least 16 characters. Changes
-                                take effect within about a minute.
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the API
-                                    keys. Default: keys.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -8995,19 +8013,16 @@ spec:
                           nullable: true
                           properties:
                             secret:
-                              description: |-
-                                Secret in `htpasswd -B` format, with one user per line: a name, a colon, and a bcrypt password hash.
-                                Changes take effect within about a minute.
+                              description: 'Secret in `htpasswd -B` format, with one
+                                user per line: a name, a colon, and a bcrypt password
+                                hash.'
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the htpasswd
-                                    data. Default: auth.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9019,19 +8034,16 @@ spec:
                           - secret
                           type: object
                         clientCertificates:
-                          description: |-
-                            Authenticates clients by a certificate verified against the listener's `tls.clientCa`, or by their
-                            identity if the listener sets `tls.identity`. Default: false.
+                          description: 'Authenticates clients by a certificate verified
+                            against the listener''s `tls.clientCa`, or by their identity
+                            if the listener sets `tls.identity`. Default: false.'
                           type: boolean
                         external:
                           description: Sends requests that no other method authenticated
-                            to an external service.
+                            to an external service. See the policy reference.
                           nullable: true
                           properties:
                             responseHeaders:
-                              description: |-
-                                Response headers to copy from the service to the backend request. Client headers with these names are
-                                always removed. The first header identifies the client for rate limits and traffic splits.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -9041,33 +8053,21 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             timeout:
-                              description: 'Timeout for the service''s response, at
-                                most 1m. Requests get 503 if it expires. Default:
-                                5s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: |-
-                                TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                image).
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9076,13 +8076,9 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9091,19 +8087,10 @@ spec:
                                   - name
                                   type: object
                                 identity:
-                                  description: |-
-                                    Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                    only in a site's `tls` and a TCP listener's backendTls.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: |-
-                                        ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                        in the Services' namespaces. Required for `addresses` and `dns` backends.
                                       items:
-                                        description: A ServiceAccount as NAMESPACE/NAME,
-                                          such as shop/web, or shop/* for a whole
-                                          namespace.
                                         maxLength: 317
                                         pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                         type: string
@@ -9114,26 +8101,18 @@ spec:
                                       x-kubernetes-list-type: atomic
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. For testing
-                                    only. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: |-
-                                    Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                    `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -9153,7 +8132,6 @@ spec:
                                   || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                                   ? self.insecureSkipVerify : false))'
                             url:
-                              description: URL of the service.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
@@ -9173,13 +8151,11 @@ spec:
                               self.timeout : ''5s'')) <= duration(''1m'')'
                         jwt:
                           description: Authenticates clients by a JSON Web Token (JWT).
+                            See the policy reference.
                           nullable: true
                           properties:
                             algorithms:
-                              description: Accepted signature algorithms. Defaults
-                                to all supported algorithms.
                               items:
-                                description: The supported asymmetric signature algorithms.
                                 enum:
                                 - RS256
                                 - RS384
@@ -9196,8 +8172,6 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             audiences:
-                              description: Accepted values of the token's `aud` claim.
-                                If unset, only tokens without an audience are valid.
                               items:
                                 maxLength: 512
                                 minLength: 1
@@ -9206,22 +8180,13 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             claimHeaders:
-                              description: Claims to forward to the backend as headers.
-                                Client headers with these names are always removed.
                               items:
-                                description: A claim and the header that forwards
-                                  it to the backend.
                                 properties:
                                   claim:
-                                    description: |-
-                                      Claim name, such as `sub`. `a.b` selects a nested claim unless a claim has that exact name. Strings,
-                                      numbers, booleans and lists of them (comma-separated) are forwarded. If the claim is missing, no
-                                      header is set.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
-                                    description: Name of the header.
                                     maxLength: 128
                                     minLength: 1
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -9234,45 +8199,31 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             forward:
-                              description: 'Whether to forward the token to the backend.
-                                Default: true.'
                               type: boolean
                             header:
-                              description: |-
-                                Header that carries the token. The `Bearer` prefix is required in the Authorization header and
-                                optional in other headers. Default: Authorization.
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             issuer:
-                              description: Required value of the token's `iss` claim.
                               maxLength: 512
                               minLength: 1
                               type: string
                             jwks:
-                              description: The issuer's signing keys.
                               properties:
                                 refresh:
-                                  description: 'Interval between fetches of `url`,
-                                    from 10s to 24h. Default: 5m.'
                                   maxLength: 32
                                   pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                   type: string
                                 secret:
-                                  description: Secret with the key set. Changes take
-                                    effect within about a minute.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        JSON key set. Default: jwks.json.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9281,26 +8232,17 @@ spec:
                                   - name
                                   type: object
                                 tls:
-                                  description: |-
-                                    TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                    image).
                                   nullable: true
                                   properties:
                                     caSecret:
-                                      description: Secret with the CA certificates
-                                        used to verify the server. Defaults to the
-                                        Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
-                                          description: 'Key in the Secret that holds
-                                            the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                           type: string
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9309,13 +8251,9 @@ spec:
                                       - name
                                       type: object
                                     clientCertificateSecret:
-                                      description: Secret of type `kubernetes.io/tls`
-                                        with a client certificate, for servers that
-                                        require one.
                                       nullable: true
                                       properties:
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9324,19 +8262,10 @@ spec:
                                       - name
                                       type: object
                                     identity:
-                                      description: |-
-                                        Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                        only in a site's `tls` and a TCP listener's backendTls.
                                       nullable: true
                                       properties:
                                         accounts:
-                                          description: |-
-                                            ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                            in the Services' namespaces. Required for `addresses` and `dns` backends.
                                           items:
-                                            description: A ServiceAccount as NAMESPACE/NAME,
-                                              such as shop/web, or shop/* for a whole
-                                              namespace.
                                             maxLength: 317
                                             pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                             type: string
@@ -9347,28 +8276,18 @@ spec:
                                           x-kubernetes-list-type: atomic
                                       type: object
                                     insecureSkipVerify:
-                                      description: 'Disables server verification,
-                                        so anyone on the path can read and modify
-                                        traffic. For testing only. Default: false.'
                                       type: boolean
                                     maxVersion:
-                                      description: Maximum TLS version. Defaults to
-                                        `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
-                                      description: Minimum TLS version. Defaults to
-                                        `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
-                                      description: |-
-                                        Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                        `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -9389,10 +8308,6 @@ spec:
                                       || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                                       ? self.insecureSkipVerify : false))'
                                 url:
-                                  description: |-
-                                    URL of the key set. It is fetched at startup, every `refresh`, and at most every 10s when a token has
-                                    an unknown key ID. Requests with a token get 503 until the first fetch succeeds. If later fetches
-                                    fail, the last valid set is kept indefinitely.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
@@ -9411,8 +8326,6 @@ spec:
                                   : ''5m'')) >= duration(''10s'') && duration((has(self.refresh)
                                   ? self.refresh : ''5m'')) <= duration(''24h'')'
                             leeway:
-                              description: 'Allowed clock skew between the issuer
-                                and the sidecar. At most 10m. Default: 30s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
@@ -9426,12 +8339,10 @@ spec:
                               <= duration(''10m'')'
                         oidc:
                           description: Authenticates users by OpenID Connect browser
-                            login.
+                            login. See the policy reference.
                           nullable: true
                           properties:
                             apiRoutes:
-                              description: Path prefixes, such as `/api`, where even
-                                a page navigation gets 401 instead of a login.
                               items:
                                 maxLength: 256
                                 minLength: 1
@@ -9441,22 +8352,13 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             authorizationParameters:
-                              description: Additional parameters of the authorization
-                                request, such as `prompt` or `audience`.
                               items:
-                                description: A query parameter of the authorization
-                                  request.
                                 properties:
                                   name:
-                                    description: Name of the parameter. It must not
-                                      be one that the sidecar sets, such as `scope`
-                                      or `state`.
                                     maxLength: 64
                                     minLength: 1
                                     type: string
                                   value:
-                                    description: Value of the parameter, without URL
-                                      encoding.
                                     maxLength: 1024
                                     type: string
                                 required:
@@ -9467,14 +8369,9 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             bearerTokens:
-                              description: Accepts a JWT in Authorization in place
-                                of a session, with the same identity headers and `allow`
-                                rules.
                               nullable: true
                               properties:
                                 audiences:
-                                  description: Audiences to accept in the issuer's
-                                    tokens, in addition to the client ID.
                                   items:
                                     maxLength: 256
                                     minLength: 1
@@ -9483,19 +8380,13 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 extraIssuers:
-                                  description: Other issuers whose tokens are accepted.
                                   items:
-                                    description: An additional issuer of bearer tokens.
                                     properties:
                                       audience:
-                                        description: Audience that the issuer's tokens
-                                          must have.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       issuer:
-                                        description: Issuer URL. Its keys are located
-                                          by discovery, or else at `/.well-known/jwks.json`.
                                         maxLength: 2048
                                         pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                         type: string
@@ -9508,23 +8399,13 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             claimHeaders:
-                              description: |-
-                                Claims to forward to the backend as headers, in addition to X-Forwarded-User (the `sub` claim),
-                                -Email, -Groups and -Preferred-Username. Client headers with these names are always removed.
                               items:
-                                description: A claim and the header that forwards
-                                  it to the backend.
                                 properties:
                                   claim:
-                                    description: |-
-                                      Claim name, such as `sub`. `a.b` selects a nested claim unless a claim has that exact name. Strings,
-                                      numbers, booleans and lists of them (comma-separated) are forwarded. If the claim is missing, no
-                                      header is set.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
-                                    description: Name of the header.
                                     maxLength: 128
                                     minLength: 1
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -9537,14 +8418,8 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             clientSecret:
-                              description: |-
-                                Secret with the keys `client-id`, `client-secret` and `cookie-secret`. The issuer assigns the first
-                                two. `cookie-secret` encrypts sessions and must be at least 16 characters long (`openssl rand -hex
-                                32`). To rotate it, add the new secret on a line above the old one. Changes take effect within about a
-                                minute.
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9553,100 +8428,64 @@ spec:
                               - name
                               type: object
                             cookieDomain:
-                              description: |-
-                                Domain whose hosts share the session, such as example.com. Defaults to the host where the user logged
-                                in.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                               type: string
                             emailClaim:
-                              description: |-
-                                Claim that holds the user's email address. Headers and `allow` rules see it as `email`. Only the
-                                standard claim is checked against `email_verified`. Defaults to `email`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             endpoints:
-                              description: |-
-                                Overrides the discovered endpoints, for an issuer that browsers and pods reach at different addresses.
-                                Discovery is skipped if `authorization`, `token` and `jwks` are all set.
                               properties:
                                 authorization:
-                                  description: Authorization endpoint, which browsers
-                                    open to log in.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 endSession:
-                                  description: Logout endpoint, which browsers open
-                                    to sign out.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 jwks:
-                                  description: Key set for verifying tokens, which
-                                    the sidecar fetches.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 token:
-                                  description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 userInfo:
-                                  description: UserInfo endpoint, which the sidecar
-                                    calls for claims that the ID token lacks.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                               type: object
                             forwardAccessToken:
-                              description: Forwards the access token to the backend
-                                in X-Forwarded-Access-Token.
                               type: boolean
                             forwardIdToken:
-                              description: Forwards the ID token to the backend as
-                                a `Bearer` token in Authorization.
                               type: boolean
                             groupsClaim:
-                              description: |-
-                                Claim that holds the user's groups. Headers and `allow` rules see it as `groups`. `a.b` selects a
-                                nested claim. Defaults to `groups`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             issuer:
-                              description: |-
-                                Issuer URL, exactly as the issuer reports it. Used for discovery at
-                                `/.well-known/openid-configuration`.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
                             pathPrefix:
-                              description: Path under which the listener serves the
-                                login endpoints. Defaults to `/oauth2`.
                               maxLength: 128
                               minLength: 2
                               nullable: true
                               pattern: ^(/[A-Za-z0-9._~-]+)+$
                               type: string
                             redirectHosts:
-                              description: |-
-                                Additional hosts allowed as redirect targets after login or sign-out. `*.example.com` matches
-                                subdomains. Append `:8443` for a specific port, or `:*` for any.
                               items:
-                                description: A host such as a.example.com, *.example.com
-                                  for subdomains, a.example.com:8443, or a.example.com:*
-                                  for any port.
                                 maxLength: 253
                                 pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
                                 type: string
@@ -9654,25 +8493,16 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             redirectUrl:
-                              description: |-
-                                URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
-                                Set it if a proxy in front rewrites the host or strips a path prefix.
                               maxLength: 2048
                               nullable: true
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
                             refresh:
-                              description: |-
-                                Interval at which the session and its claims are refreshed with the issuer, from 1m to 8760h. Disabled
-                                by default.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             scopes:
-                              description: |-
-                                Scopes to request. Defaults to `[openid, email, profile]`. Many issuers require `offline_access` for
-                                `refresh`.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -9682,32 +8512,21 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             sessionLifetime:
-                              description: 'Time after which a user must log in again,
-                                from 1m to 8760h. Default: 168h.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: |-
-                                TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the
-                                sidecar image).
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9716,13 +8535,9 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9731,19 +8546,10 @@ spec:
                                   - name
                                   type: object
                                 identity:
-                                  description: |-
-                                    Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                    only in a site's `tls` and a TCP listener's backendTls.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: |-
-                                        ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                        in the Services' namespaces. Required for `addresses` and `dns` backends.
                                       items:
-                                        description: A ServiceAccount as NAMESPACE/NAME,
-                                          such as shop/web, or shop/* for a whole
-                                          namespace.
                                         maxLength: 317
                                         pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                         type: string
@@ -9754,26 +8560,18 @@ spec:
                                       x-kubernetes-list-type: atomic
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. For testing
-                                    only. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: |-
-                                    Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                    `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -9814,15 +8612,30 @@ spec:
                               && (!has(self.refresh) || (duration(self.refresh) >=
                               duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
                         public:
-                          description: |-
-                            Requests that match any entry skip authentication. A request with an ambiguous path, such as one
-                            containing `//` or `%2F`, never matches.
+                          description: Requests that match any entry skip authentication.
+                            See the policy reference.
                           items:
-                            description: Matches requests by path and method.
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  method:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    method:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  path:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    path:
+                                      not: {}
                             properties:
                               method:
-                                description: Method to match, in uppercase. Defaults
-                                  to any method.
                                 enum:
                                 - GET
                                 - HEAD
@@ -9837,23 +8650,28 @@ spec:
                                 nullable: true
                                 type: string
                               path:
-                                description: Path to match, without the query. Defaults
-                                  to any path.
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      value:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        value:
+                                          not: {}
+                                nullable: true
                                 properties:
                                   type:
-                                    description: |-
-                                      How to compare the path. PathPrefix matches whole segments, so `/v2` matches `/v2/a` but not `/v2a`.
-                                      Exact matches only this path. RegularExpression must match the entire path. Defaults to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
-                                    description: Path or regular expression to match.
-                                      Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
+                                    nullable: true
                                     type: string
                                 type: object
                                 x-kubernetes-validations:
@@ -9900,9 +8718,7 @@ spec:
                         rule: has(self.jwt) || has(self.oidc) || !has(self.allow)
                           || self.allow.all(rule, !has(rule.claims))
                     backendLimits:
-                      description: |-
-                        Concurrency limits per backend, for this sidecar. A backend at its limit is skipped. If all backends
-                        are full, requests immediately get 503 with Retry-After.
+                      description: Concurrency limits per backend, for this sidecar.
                       properties:
                         maxConnections:
                           description: Maximum open connections per backend, including
@@ -9912,9 +8728,9 @@ spec:
                           nullable: true
                           type: integer
                         maxPending:
-                          description: |-
-                            Per-backend limit on connections being established, and on requests waiting for those connections.
-                            Defaults to unlimited.
+                          description: Per-backend limit on connections being established,
+                            and on requests waiting for those connections. Defaults
+                            to unlimited.
                           maximum: 1000000
                           minimum: 1
                           nullable: true
@@ -9928,12 +8744,7 @@ spec:
                           type: integer
                       type: object
                     balance:
-                      description: |-
-                        Load balancing algorithm. LeastRequest picks two random backends and uses the one with fewer in-flight
-                        requests. PeakEwma also weights that count by recent latency. RoundRobin rotates through backends.
-                        Random picks a backend at random. HeaderHash hashes the value of `hashHeader` (sticky sessions) and
-                        uses LeastRequest if the header is missing. PathHash hashes the path without its query, which suits
-                        backends that are caches. Default: LeastRequest.
+                      description: 'Load balancing algorithm. Default: LeastRequest.'
                       enum:
                       - LeastRequest
                       - PeakEwma
@@ -9943,22 +8754,18 @@ spec:
                       - PathHash
                       type: string
                     cache:
-                      description: |-
-                        Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. Normally, each
-                        request still goes to a backend for authorization and revalidation.
+                      description: Caches responses on local disk, in a nearby S3
+                        bucket, or both.
                       nullable: true
                       properties:
                         addressing:
-                          description: |-
-                            Bucket addressing style. Path, which most services accept, puts the bucket in the path. VirtualHost
-                            uses `BUCKET.HOST`. Defaults to `Path`.
+                          description: Bucket addressing style. Defaults to `Path`.
                           enum:
                           - Path
                           - VirtualHost
                           type: string
                         bucket:
-                          description: Name of an existing bucket in the store. Required
-                            with `endpoint`.
+                          description: Name of an existing bucket in the store.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9][-.a-z0-9]{1,61}[a-z0-9]$
@@ -9969,14 +8776,11 @@ spec:
                           nullable: true
                           properties:
                             key:
-                              description: 'Key in the Secret that holds the PEM certificates.
-                                Default: ca.crt.'
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -9989,8 +8793,7 @@ spec:
                           - {}
                           - {}
                           description: 'Maximum total size of responses in the bucket.
-                            The least recently read responses are evicted first. Default:
-                            100Gi.'
+                            Default: 100Gi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -9998,14 +8801,10 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         credentialsSecret:
-                          description: |-
-                            Secret with the bucket's credentials. `sealKey` encrypts cached responses and must be at least 16
-                            random bytes (`openssl rand -base64 32`); if it is missing, nothing is cached. `accessKey` and
-                            `secretKey` authenticate to the store; if they are missing, the pod's web identity is used.
+                          description: Secret with the bucket's credentials.
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -10024,9 +8823,9 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: |-
-                            Memory for responses being written to the disk, and again for those being written to the bucket. A
-                            response is not cached if it is written too slowly. Default: 32Mi.
+                          description: 'Memory for responses being written to the
+                            disk, and again for those being written to the bucket.
+                            Default: 32Mi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -10034,26 +8833,21 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         kmsObjects:
-                          description: |-
-                            How to handle KMS-encrypted objects. Bypass does not cache them, because S3 may confirm a cached copy
-                            even for a client that cannot decrypt it. Allow caches them and serves them to any client that may
-                            read the object. Defaults to `Bypass`.
+                          description: How to handle KMS-encrypted objects. Defaults
+                            to `Bypass`.
                           enum:
                           - Bypass
                           - Allow
                           type: string
                         local:
                           description: The cache on local disk, whose files are not
-                            encrypted. It is always enabled unless `bucket` is set.
+                            encrypted. See the policy reference.
                           nullable: true
                           properties:
                             capacity:
                               anyOf:
                               - {}
                               - {}
-                              description: |-
-                                Maximum disk space, at least 1Mi. Responses larger than half of it are not stored. 0 disables the disk
-                                tier. Default: 1Gi.
                               maxLength: 24
                               maximum: 999999999
                               minimum: 0
@@ -10061,9 +8855,6 @@ spec:
                               pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                               x-kubernetes-int-or-string: true
                             directory:
-                              description: |-
-                                Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and an
-                                emptyDir is used if unset. In a file, unset selects `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
@@ -10074,7 +8865,7 @@ spec:
                           - {}
                           - {}
                           description: 'Maximum size of a response in the bucket.
-                            At most 4Gi. Default: 4Gi.'
+                            Default: 4Gi.'
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -10086,7 +8877,6 @@ spec:
                           - {}
                           - {}
                           description: 'Minimum size of a response in the bucket.
-                            Smaller responses would not be served faster from there.
                             Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999
@@ -10095,14 +8885,9 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         publicPrefixes:
-                          description: |-
-                            Path prefixes, `/PATH` or `HOST/PATH`, that all clients may read. Fresh responses (per Cache-Control
-                            or Expires) under these prefixes are served without revalidation. Stale responses are served while no
-                            backend is responding. A prefix without a host applies only to requests for an IP address or
-                            localhost.
+                          description: Path prefixes, `/PATH` or `HOST/PATH`, that
+                            all clients may read.
                           items:
-                            description: A path prefix with an optional host, such
-                              as /public/ or assets.example.com/.
                             maxLength: 1024
                             pattern: ^([A-Za-z0-9][-A-Za-z0-9.]*)?/[^?#\s]*$
                             type: string
@@ -10115,10 +8900,9 @@ spec:
                           minLength: 1
                           type: string
                         revalidateAfter:
-                          description: |-
-                            Time for which a client that a backend has allowed to read an object gets hits without another request
-                            to a backend. Signatures are not verified during this time, so the listener must be on a loopback
-                            address or a Unix socket, or all sites must have `awsSigv4`. At most 1h. Defaults to `0s`.
+                          description: Time for which a client that a backend has
+                            allowed to read an object gets hits without another request
+                            to a backend. Defaults to `0s`.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -10145,17 +8929,16 @@ spec:
                         rule: has(self.endpoint) == has(self.bucket) && has(self.bucket)
                           == has(self.credentialsSecret)
                     downAnswer:
-                      description: |-
-                        Response sent when no backend can serve a request. Text is a 502, 503 or 504 with a plain-text
-                        explanation. BackendDown is a 502 with an S3 XML error and `Retry-After: 120`, as in MinIO's sidekick. Default: Text.
+                      description: 'Response sent when no backend can serve a request.
+                        Default: Text.'
                       enum:
                       - Text
                       - BackendDown
                       type: string
                     forwardedHeaders:
-                      description: |-
-                        Appends the client address to X-Forwarded-For, and sets X-Real-IP, X-Forwarded-Host and
-                        X-Forwarded-Proto if missing. For loopback clients such as the application, the pod IP is used. Default: false.
+                      description: 'Appends the client address to X-Forwarded-For,
+                        and sets X-Real-IP, X-Forwarded-Host and X-Forwarded-Proto
+                        if missing. Default: false.'
                       type: boolean
                     hashHeader:
                       description: 'Header to hash with `balance: HeaderHash`, such
@@ -10170,9 +8953,7 @@ spec:
                         Defaults to a TCP connect every 5s.
                       properties:
                         enabled:
-                          description: |-
-                            Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
-                            requests (see outlierDetection). Defaults to `true`.
+                          description: Enables active health checks. Defaults to `true`.
                           type: boolean
                         expectedStatuses:
                           description: 'Status codes that count as healthy, each a
@@ -10181,8 +8962,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A status code such as 200, or a range such
-                              as 200-299.
                             maxLength: 7
                             maximum: 599
                             minimum: 100
@@ -10199,17 +8978,13 @@ spec:
                               < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                         followRedirects:
                           description: Follows up to 10 redirects to the same backend.
-                            A redirect to another host counts as success.
                           type: boolean
                         grpc:
-                          description: |-
-                            Checks the gRPC health service (`grpc.health.v1`) instead of `path`. The backend must report
-                            `SERVING`. Always uses HTTP/2.
+                          description: Checks the gRPC health service (`grpc.health.v1`)
+                            instead of `path`. See the policy reference.
                           nullable: true
                           properties:
                             service:
-                              description: Service to check, such as `shop.Orders`.
-                                Defaults to the whole server.
                               maxLength: 256
                               minLength: 1
                               nullable: true
@@ -10234,9 +9009,7 @@ spec:
                             name as the Host header instead of its address.
                           type: boolean
                         initial:
-                          description: |-
-                            State of a backend before its first check. Up lets it receive requests, which avoids an outage at
-                            startup. With Down, it gets none, and requests with no other backend wait up to 1s for the check.
+                          description: State of a backend before its first check.
                             Defaults to `Up`.
                           enum:
                           - Up
@@ -10263,19 +9036,17 @@ spec:
                           pattern: ^/[!-~]*$
                           type: string
                         optimistic:
-                          description: |-
-                            Skips periodic checks while a backend is healthy, and checks it only after a failed request. Backends
-                            that are down are still checked. Default: false.
+                          description: 'Skips periodic checks while a backend is healthy,
+                            and checks it only after a failed request. Default: false.'
                           type: boolean
                         panic:
-                          description: |-
-                            Panic mode: if no site has a healthy backend, uses backends of the last site that fail checks but
-                            accept connections. This prevents an outage when load makes all checks fail. Default: true.
+                          description: 'Panic mode: if no site has a healthy backend,
+                            uses backends of the last site that fail checks but accept
+                            connections. Default: true.'
                           type: boolean
                         path:
-                          description: |-
-                            Path for an HTTP GET, which must return one of `expectedStatuses`. If unset, the check only opens a
-                            TCP connection.
+                          description: Path for an HTTP GET, which must return one
+                            of `expectedStatuses`.
                           maxLength: 1024
                           minLength: 1
                           nullable: true
@@ -10309,10 +9080,8 @@ spec:
                         rule: 'has(self.path) ? !has(self.grpc) : !has(self.lastSitePath)
                           && (has(self.grpc) || !has(self.host))'
                     hostnames:
-                      description: |-
-                        Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
-                        resolves to this listener, so its other ports work only if other listeners serve them. Use one
-                        listener per name.
+                      description: Intercepts traffic to an external host such as
+                        `db.example.com` on `port`.
                       items:
                         maxLength: 253
                         minLength: 1
@@ -10330,14 +9099,12 @@ spec:
                           be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     http2:
-                      description: |-
-                        Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends.
-                        Changes apply to new connections.
+                      description: Stream limits, flow-control windows and keepalive
+                        of HTTP/2 connections, from clients and to backends.
                       properties:
                         backendMaxConcurrentStreams:
-                          description: |-
-                            Maximum concurrent streams per backend connection before another is opened. A lower limit announced by
-                            the backend takes precedence. Defaults to `100`.
+                          description: Maximum concurrent streams per backend connection
+                            before another is opened. Defaults to `100`.
                           maximum: 65536
                           minimum: 1
                           nullable: true
@@ -10362,10 +9129,9 @@ spec:
                           nullable: true
                           type: integer
                         pingInterval:
-                          description: |-
-                            Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this
-                            long; at least 1s. gRPC servers reject intervals below 5m unless they are configured to allow them.
-                            Disabled by default.
+                          description: Sends a keepalive PING on a backend connection
+                            that has calls in flight and has been silent for this
+                            long; at least 1s.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -10381,9 +9147,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: |-
-                            Stream receive window on client and backend connections, from 64Ki to 1Gi. Uploads start with at most
-                            1Mi. The window shrinks while slow readers cause buffering. Defaults to `4Mi`.
+                          description: Stream receive window on client and backend
+                            connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -10412,10 +9177,8 @@ spec:
                       anyOf:
                       - {}
                       - {}
-                      description: |-
-                        Maximum request body size, such as `10Mi`; 0 allows no body. A larger body gets 413. The request is
-                        rejected immediately if Content-Length exceeds the limit, and is otherwise aborted mid-stream.
-                        Defaults to unlimited.
+                      description: Maximum request body size, such as `10Mi`; 0 allows
+                        no body. Defaults to unlimited.
                       maxLength: 24
                       maximum: 999999999
                       minimum: 0
@@ -10429,35 +9192,29 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     onClientClose:
-                      description: |-
-                        How to handle a request whose client has half-closed the connection. Answer sends the response, for
-                        clients that half-close to end their requests. Cancel aborts the request, which saves backend work if
-                        the client has disconnected. Default: Answer.
+                      description: 'How to handle a request whose client has half-closed
+                        the connection. Default: Answer.'
                       enum:
                       - Answer
                       - Cancel
                       type: string
                     outlierDetection:
-                      description: |-
-                        Passive health checks. Temporarily ejects a backend after consecutive failures while others in its
-                        site succeed.
+                      description: Passive health checks.
                       properties:
                         baseEjectionTime:
-                          description: 'Duration of the first ejection. Each consecutive
-                            ejection is longer by this amount. Default: 30s.'
+                          description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         consecutiveErrors:
                           description: 'Number of consecutive failures that eject
-                            a backend. 0 disables ejection. Default: 5.'
+                            a backend. Default: 5.'
                           maximum: 1000
                           minimum: 0
                           type: integer
                         maxEjectedPercent:
-                          description: |-
-                            Maximum percentage of a site's usable backends that can be ejected, rounded down. For example, 50
-                            allows one ejection among two or three backends. The last backend of the last site is never ejected. Default: 50.
+                          description: 'Maximum percentage of a site''s usable backends
+                            that can be ejected, rounded down. Default: 50.'
                           maximum: 100
                           minimum: 0
                           type: integer
@@ -10476,9 +9233,7 @@ spec:
                           ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
                           ? self.maxEjectionTime : ''5m''))'
                     port:
-                      description: |-
-                        Port to listen on. Omit it for a Unix socket, and in a policy if `service` is set. Port 15470 is
-                        reserved.
+                      description: Port to listen on.
                       maximum: 65535
                       minimum: 1
                       nullable: true
@@ -10488,22 +9243,16 @@ spec:
                           /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     proxyProtocol:
-                      description: PROXY protocol settings. Load balancers use this
-                        protocol to pass on the client address.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
-                          description: |-
-                            Requires a PROXY protocol v1 or v2 header and closes connections without one. The client address in
-                            the header is trusted if the sender is in trustedProxies. If trustedProxies is unset, any client can
-                            claim any address.
+                          description: Requires a PROXY protocol v1 or v2 header and
+                            closes connections without one.
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits. A request that exceeds any
-                        of them gets 429.
+                      description: Request rate limits.
                       items:
-                        description: Limits the request rate, responding with 429
-                          to excess requests. Each sidecar counts independently.
                         properties:
                           burst:
                             description: Maximum burst of requests after an idle period.
@@ -10513,9 +9262,8 @@ spec:
                             nullable: true
                             type: integer
                           header:
-                            description: |-
-                              Header that groups requests when `scope` is `Header`, such as `X-Tenant`. Requests that lack the
-                              header form one group.
+                            description: Header that groups requests when `scope`
+                              is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             minLength: 1
                             nullable: true
@@ -10523,13 +9271,13 @@ spec:
                             type: string
                           name:
                             description: Name of the limit in responses, metrics and
-                              errors. Unique within the listener.
+                              errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           per:
-                            description: 'Period that `requests` applies to. At most
-                              24h. Default: 1s.'
+                            description: 'Period that `requests` applies to. Default:
+                              1s.'
                             maxLength: 32
                             pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                             type: string
@@ -10540,10 +9288,7 @@ spec:
                             minimum: 1
                             type: integer
                           scope:
-                            description: |-
-                              How requests are grouped. Listener: all requests together. Client: per client address, or IPv6 /64.
-                              Header: per header value. User: per authenticated client name. A sidecar tracks about 16,000 groups at
-                              a time. Default: Listener.
+                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -10566,27 +9311,25 @@ spec:
                           rule: 'duration((has(self.per) ? self.per : ''1s'')) > duration(''0s'')
                             && duration((has(self.per) ? self.per : ''1s'')) <= duration(''24h'')'
                       maxItems: 8
+                      nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
                       - name
                       x-kubernetes-list-type: map
                     retries:
-                      description: |-
-                        Which requests are retried, how many times and after what delay. If any field except `slow` is set, a
-                        retry may reuse the same backend when no other is available. The retry budget still applies.
+                      description: Which requests are retried, how many times and
+                        after what delay.
                       properties:
                         attempts:
-                          description: |-
-                            Maximum number of retries after the first try. Defaults to `2`. Even with 0, a request may be retried
-                            if no backend could have processed it.
+                          description: Maximum number of retries after the first try.
+                            Defaults to `2`.
                           maximum: 10
                           minimum: 0
                           nullable: true
                           type: integer
                         backoff:
-                          description: |-
-                            Minimum delay before a retry. It doubles with each retry, up to ten times this value, and is jittered.
-                            Defaults to no delay.
+                          description: Minimum delay before a retry. Defaults to no
+                            delay.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -10603,11 +9346,9 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         grpcCodes:
-                          description: |-
-                            gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. The status must
-                            arrive before any response headers. Defaults to none.
+                          description: gRPC statuses, such as UNAVAILABLE, that trigger
+                            a retry regardless of `methods`. Defaults to none.
                           items:
-                            description: A gRPC status other than OK.
                             enum:
                             - CANCELLED
                             - UNKNOWN
@@ -10631,9 +9372,9 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         methods:
-                          description: |-
-                            HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Bodies up
-                            to 64 KiB are replayed. Defaults to GET, HEAD and OPTIONS without a body.
+                          description: HTTP methods, in uppercase, that are safe to
+                            retry after a backend has received the request. Defaults
+                            to GET, HEAD and OPTIONS without a body.
                           items:
                             maxLength: 32
                             minLength: 1
@@ -10644,54 +9385,32 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         slow:
-                          description: |-
-                            If true, a GET or HEAD is retried on another backend whenever `timeouts.firstByte` expires. Use it for
-                            servers that always respond quickly, such as object stores. If false, with the default firstByte of
-                            5s, a retry happens only if the backend failed a health check or served nothing while others did.
+                          description: If true, a GET or HEAD is retried on another
+                            backend whenever `timeouts.firstByte` expires.
                           type: boolean
                       type: object
                     routes:
-                      description: |-
-                        Rules that match requests, modify them and choose their sites. A request that matches no route
-                        gets 404. If empty, all requests go to the sites in failover order.
+                      description: Rules that match requests, modify them and choose
+                        their sites.
                       items:
-                        description: |-
-                          A routing rule. If several routes match, the most specific wins: exact path, then regular expression, then
-                          longest prefix, then gRPC method, then method, then most headers, then most query parameters, then list
-                          order. A request that matches no route gets 404.
                         properties:
                           backendRefs:
-                            description: |-
-                              Sites and Services to split requests among. Each request is assigned to one of them by weight, and its
-                              retries stay there. Defaults to the listener's sites, in failover order.
+                            description: Sites and Services to split requests among.
+                              Defaults to the listener's sites, in failover order.
+                              See the policy reference.
                             items:
-                              description: A site of the listener or a Service, with
-                                its weight in the route.
                               properties:
                                 canary:
-                                  description: |-
-                                    Pauses traffic to this site if it fails significantly more often than the route's other sites. The
-                                    first pause lasts 5 minutes, and later pauses are longer. Each sidecar decides independently.
                                   type: boolean
                                 filters:
-                                  description: Filters for the requests that are assigned
-                                    to this entry. They apply after those of the route.
                                   items:
-                                    description: A route filter. Set the field that
-                                      corresponds to `type`.
                                     properties:
                                       cors:
-                                        description: Allows cross-origin requests
-                                          from browsers.
                                         nullable: true
                                         properties:
                                           allowCredentials:
-                                            description: Allows requests with cookies
-                                              or other credentials.
                                             type: boolean
                                           allowHeaders:
-                                            description: Allowed request headers,
-                                              or `*` for all.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -10701,8 +9420,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowMethods:
-                                            description: Allowed methods besides GET,
-                                              HEAD and POST, or `*` for all.
                                             items:
                                               maxLength: 32
                                               minLength: 1
@@ -10712,9 +9429,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowOrigins:
-                                            description: Allowed origins, such as
-                                              `https://shop.example.com` or `https://*.example.com`,
-                                              or `*` for all.
                                             items:
                                               maxLength: 253
                                               minLength: 1
@@ -10724,8 +9438,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           exposeHeaders:
-                                            description: Response headers that scripts
-                                              may read, or `*` for all.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -10735,30 +9447,21 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           maxAge:
-                                            description: Seconds for which a browser
-                                              may cache the result of a preflight
-                                              request. Defaults to `5`.
                                             minimum: 1
                                             type: integer
                                         type: object
                                       requestHeaderModifier:
-                                        description: Modifies request headers.
                                         nullable: true
                                         properties:
                                           add:
-                                            description: Headers to append to existing
-                                              values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -10773,7 +9476,6 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
-                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -10783,19 +9485,14 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
-                                            description: Headers to set, replacing
-                                              existing values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -10811,30 +9508,20 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       requestMirror:
-                                        description: Mirrors requests to another site.
                                         nullable: true
                                         properties:
                                           backendRef:
-                                            description: The site or Service to mirror
-                                              to.
                                             properties:
                                               name:
-                                                description: Name of the site, or
-                                                  of a Service if `port` is set.
                                                 maxLength: 63
                                                 minLength: 1
                                                 type: string
                                               namespace:
-                                                description: |-
-                                                  Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
-                                                  policy.
                                                 maxLength: 63
                                                 minLength: 1
                                                 nullable: true
                                                 type: string
                                               port:
-                                                description: Port number of the Service
-                                                  (policies only).
                                                 maximum: 65535
                                                 minimum: 1
                                                 nullable: true
@@ -10845,22 +9532,15 @@ spec:
                                             - port
                                             type: object
                                           credentials:
-                                            description: Keeps `Authorization` and
-                                              `Cookie` in mirrored requests.
                                             type: boolean
                                           fraction:
-                                            description: Fraction of requests to mirror,
-                                              for finer control than `percent`.
                                             nullable: true
                                             properties:
                                               denominator:
-                                                description: Denominator of the fraction.
-                                                  Defaults to `100`.
                                                 maximum: 1000000
                                                 minimum: 1
                                                 type: integer
                                               numerator:
-                                                description: Numerator of the fraction.
                                                 maximum: 1000000
                                                 minimum: 0
                                                 type: integer
@@ -10868,8 +9548,6 @@ spec:
                                             - numerator
                                             type: object
                                           percent:
-                                            description: Percentage of requests to
-                                              mirror. Defaults to `100`.
                                             maximum: 100
                                             minimum: 0
                                             nullable: true
@@ -10878,38 +9556,27 @@ spec:
                                         - backendRef
                                         type: object
                                       requestRedirect:
-                                        description: Responds with a redirect.
                                         nullable: true
                                         properties:
                                           hostname:
-                                            description: Host name to redirect to,
-                                              without a port. Defaults to the request's
-                                              host.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
-                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
-                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               replacePrefixMatch:
-                                                description: Replaces the matched
-                                                  prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               type:
-                                                description: Whether to replace the
-                                                  entire path or only the matched
-                                                  prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -10918,16 +9585,11 @@ spec:
                                             - type
                                             type: object
                                           port:
-                                            description: Port to redirect to. Defaults
-                                              to the port of `scheme` if that is set,
-                                              or else the request's port.
                                             maximum: 65535
                                             minimum: 1
                                             nullable: true
                                             type: integer
                                           scheme:
-                                            description: Scheme to redirect to. Defaults
-                                              to the request's scheme.
                                             enum:
                                             - http
                                             - https
@@ -10935,8 +9597,6 @@ spec:
                                             nullable: true
                                             type: string
                                           statusCode:
-                                            description: Status code of the redirect.
-                                              Defaults to `302`.
                                             enum:
                                             - 301
                                             - 302
@@ -10948,23 +9608,17 @@ spec:
                                             type: integer
                                         type: object
                                       responseHeaderModifier:
-                                        description: Modifies response headers.
                                         nullable: true
                                         properties:
                                           add:
-                                            description: Headers to append to existing
-                                              values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -10979,7 +9633,6 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
-                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -10989,19 +9642,14 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
-                                            description: Headers to set, replacing
-                                              existing values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -11017,7 +9665,6 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       type:
-                                        description: Type of the filter.
                                         enum:
                                         - RequestHeaderModifier
                                         - ResponseHeaderModifier
@@ -11027,37 +9674,27 @@ spec:
                                         - CORS
                                         type: string
                                       urlRewrite:
-                                        description: Rewrites the URL sent to the
-                                          backend.
                                         nullable: true
                                         properties:
                                           hostname:
-                                            description: Replaces the `Host` header.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
-                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
-                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               replacePrefixMatch:
-                                                description: Replaces the matched
-                                                  prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               type:
-                                                description: Whether to replace the
-                                                  entire path or only the matched
-                                                  prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -11074,33 +9711,20 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 name:
-                                  description: Name of the site, or of a Service if
-                                    `port` is set.
                                   maxLength: 63
                                   minLength: 1
                                   type: string
                                 namespace:
-                                  description: |-
-                                    Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
-                                    policy. A namespace other than the policy's must allow access with the `sidecar.io/export-to`
-                                    annotation.
                                   maxLength: 63
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 port:
-                                  description: |-
-                                    Port number of the Service (policies only). Requests to the Service use the settings of the listener's
-                                    first site, and the listener's health checks. If that site sets no `protocol`, the port's
-                                    `appProtocol` applies.
                                   maximum: 65535
                                   minimum: 1
                                   nullable: true
                                   type: integer
                                 weight:
-                                  description: |-
-                                    Share of requests relative to the route's other sites, regardless of how many backends each has. A
-                                    site with weight 0 gets no requests. Defaults to `1`.
                                   maximum: 1000000
                                   minimum: 0
                                   type: integer
@@ -11113,22 +9737,15 @@ spec:
                             x-kubernetes-list-type: atomic
                           filters:
                             description: Filters that modify or redirect requests,
-                              or modify responses.
+                              or modify responses. See the policy reference.
                             items:
-                              description: A route filter. Set the field that corresponds
-                                to `type`.
                               properties:
                                 cors:
-                                  description: Allows cross-origin requests from browsers.
                                   nullable: true
                                   properties:
                                     allowCredentials:
-                                      description: Allows requests with cookies or
-                                        other credentials.
                                       type: boolean
                                     allowHeaders:
-                                      description: Allowed request headers, or `*`
-                                        for all.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -11138,8 +9755,6 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowMethods:
-                                      description: Allowed methods besides GET, HEAD
-                                        and POST, or `*` for all.
                                       items:
                                         maxLength: 32
                                         minLength: 1
@@ -11149,8 +9764,6 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowOrigins:
-                                      description: Allowed origins, such as `https://shop.example.com`
-                                        or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
                                         minLength: 1
@@ -11160,8 +9773,6 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     exposeHeaders:
-                                      description: Response headers that scripts may
-                                        read, or `*` for all.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -11171,29 +9782,21 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     maxAge:
-                                      description: Seconds for which a browser may
-                                        cache the result of a preflight request. Defaults
-                                        to `5`.
                                       minimum: 1
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
-                                  description: Modifies request headers.
                                   nullable: true
                                   properties:
                                     add:
-                                      description: Headers to append to existing values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -11208,7 +9811,6 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
-                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -11218,19 +9820,14 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
-                                      description: Headers to set, replacing existing
-                                        values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -11254,29 +9851,20 @@ spec:
                                       : [], has(self.remove) ? self.remove : []].all(names,
                                       names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
-                                  description: Mirrors requests to another site.
                                   nullable: true
                                   properties:
                                     backendRef:
-                                      description: The site or Service to mirror to.
                                       properties:
                                         name:
-                                          description: Name of the site, or of a Service
-                                            if `port` is set.
                                           maxLength: 63
                                           minLength: 1
                                           type: string
                                         namespace:
-                                          description: |-
-                                            Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
-                                            policy.
                                           maxLength: 63
                                           minLength: 1
                                           nullable: true
                                           type: string
                                         port:
-                                          description: Port number of the Service
-                                            (policies only).
                                           maximum: 65535
                                           minimum: 1
                                           nullable: true
@@ -11287,22 +9875,15 @@ spec:
                                       - port
                                       type: object
                                     credentials:
-                                      description: Keeps `Authorization` and `Cookie`
-                                        in mirrored requests.
                                       type: boolean
                                     fraction:
-                                      description: Fraction of requests to mirror,
-                                        for finer control than `percent`.
                                       nullable: true
                                       properties:
                                         denominator:
-                                          description: Denominator of the fraction.
-                                            Defaults to `100`.
                                           maximum: 1000000
                                           minimum: 1
                                           type: integer
                                         numerator:
-                                          description: Numerator of the fraction.
                                           maximum: 1000000
                                           minimum: 0
                                           type: integer
@@ -11310,8 +9891,6 @@ spec:
                                       - numerator
                                       type: object
                                     percent:
-                                      description: Percentage of requests to mirror.
-                                        Defaults to `100`.
                                       maximum: 100
                                       minimum: 0
                                       nullable: true
@@ -11328,36 +9907,27 @@ spec:
                                       <= (has(self.fraction.denominator) ? self.fraction.denominator
                                       : 100)'
                                 requestRedirect:
-                                  description: Responds with a redirect.
                                   nullable: true
                                   properties:
                                     hostname:
-                                      description: Host name to redirect to, without
-                                        a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
-                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
-                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         replacePrefixMatch:
-                                          description: Replaces the matched prefix
-                                            of the path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         type:
-                                          description: Whether to replace the entire
-                                            path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -11372,16 +9942,11 @@ spec:
                                           == 'ReplaceFullPath') && has(self.replacePrefixMatch)
                                           == (self.type == 'ReplacePrefixMatch')
                                     port:
-                                      description: Port to redirect to. Defaults to
-                                        the port of `scheme` if that is set, or else
-                                        the request's port.
                                       maximum: 65535
                                       minimum: 1
                                       nullable: true
                                       type: integer
                                     scheme:
-                                      description: Scheme to redirect to. Defaults
-                                        to the request's scheme.
                                       enum:
                                       - http
                                       - https
@@ -11389,8 +9954,6 @@ spec:
                                       nullable: true
                                       type: string
                                     statusCode:
-                                      description: Status code of the redirect. Defaults
-                                        to `302`.
                                       enum:
                                       - 301
                                       - 302
@@ -11402,22 +9965,17 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
-                                  description: Modifies response headers.
                                   nullable: true
                                   properties:
                                     add:
-                                      description: Headers to append to existing values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -11432,7 +9990,6 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
-                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -11442,19 +9999,14 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
-                                      description: Headers to set, replacing existing
-                                        values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -11478,7 +10030,6 @@ spec:
                                       : [], has(self.remove) ? self.remove : []].all(names,
                                       names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
-                                  description: Type of the filter.
                                   enum:
                                   - RequestHeaderModifier
                                   - ResponseHeaderModifier
@@ -11488,35 +10039,27 @@ spec:
                                   - CORS
                                   type: string
                                 urlRewrite:
-                                  description: Rewrites the URL sent to the backend.
                                   nullable: true
                                   properties:
                                     hostname:
-                                      description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
-                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
-                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         replacePrefixMatch:
-                                          description: Replaces the matched prefix
-                                            of the path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         type:
-                                          description: Whether to replace the entire
-                                            path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -11549,43 +10092,28 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           matches:
-                            description: Match conditions. A request must satisfy
-                              at least one. Defaults to all requests.
+                            description: Match conditions. Defaults to all requests.
+                              See the policy reference.
                             items:
-                              description: A set of conditions. A request matches
-                                if it satisfies all of them.
                               properties:
                                 grpcMethod:
-                                  description: |-
-                                    Regular expression for the method name of a gRPC call, which is the last segment of its path. A match
-                                    on a service's path prefix takes precedence.
                                   maxLength: 256
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 headers:
-                                  description: Headers to match. Names are case-insensitive.
-                                    The values of a repeated header are joined with
-                                    commas.
                                   items:
-                                    description: Matches a header or query parameter.
                                     properties:
                                       name:
-                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
-                                        description: |-
-                                          How to compare the value. Exact requires an identical value. RegularExpression must match the entire
-                                          value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
-                                        description: Value or regular expression to
-                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -11604,8 +10132,6 @@ spec:
                                   - name
                                   x-kubernetes-list-type: map
                                 method:
-                                  description: Method to match, in uppercase. Defaults
-                                    to any method.
                                   enum:
                                   - GET
                                   - HEAD
@@ -11620,21 +10146,14 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
-                                  description: Path to match, without the query. Defaults
-                                    to any path.
                                   properties:
                                     type:
-                                      description: |-
-                                        How to compare the path. PathPrefix matches whole segments, so `/v2` matches `/v2/a` but not `/v2a`.
-                                        Exact matches only this path. RegularExpression must match the entire path. Defaults to `PathPrefix`.
                                       enum:
                                       - Exact
                                       - PathPrefix
                                       - RegularExpression
                                       type: string
                                     value:
-                                      description: Path or regular expression to match.
-                                        Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
                                       type: string
@@ -11651,27 +10170,18 @@ spec:
                                       || !has(self.value) || (''''.matches(self.value)
                                       ? true : true)'
                                 queryParams:
-                                  description: Query parameters to match. If one is
-                                    repeated, its first value is used.
                                   items:
-                                    description: Matches a header or query parameter.
                                     properties:
                                       name:
-                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
-                                        description: |-
-                                          How to compare the value. Exact requires an identical value. RegularExpression must match the entire
-                                          value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
-                                        description: Value or regular expression to
-                                          match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -11700,9 +10210,9 @@ spec:
                             minLength: 1
                             type: string
                           onSiteDown:
-                            description: |-
-                              How to handle requests for a site with no healthy backend. Fail returns 503. UseOthers sends them to
-                              the route's other sites by weight. Defaults to Fail, or UseOthers if `splitBy` is set.
+                            description: How to handle requests for a site with no
+                              healthy backend. Defaults to Fail, or UseOthers if `splitBy`
+                              is set.
                             enum:
                             - Fail
                             - UseOthers
@@ -11710,30 +10220,21 @@ spec:
                             nullable: true
                             type: string
                           retry:
-                            description: |-
-                              Retry policy for this route. Unset fields come from the listener's `retries`. If any field is set, a
-                              retry may reuse the same backend when no other is available. The retry budget still applies.
+                            description: Retry policy for this route. Fields as in
+                              spec.http.retries.
                             nullable: true
                             properties:
                               attempts:
-                                description: |-
-                                  Maximum number of retries after the first try. Defaults to `2`. Even with 0, a request may be retried
-                                  if no backend could have processed it.
                                 maximum: 10
                                 minimum: 0
                                 nullable: true
                                 type: integer
                               backoff:
-                                description: |-
-                                  Minimum delay before a retry. It doubles with each retry, up to ten times this value, and is jittered.
-                                  Defaults to no delay.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               codes:
-                                description: HTTP statuses, from 400 to 599, that
-                                  trigger a retry. Defaults to 502, 503 and 504.
                                 items:
                                   maximum: 599
                                   minimum: 400
@@ -11743,11 +10244,7 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               grpcCodes:
-                                description: |-
-                                  gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. The status must
-                                  arrive before any response headers. Defaults to none.
                                 items:
-                                  description: A gRPC status other than OK.
                                   enum:
                                   - CANCELLED
                                   - UNKNOWN
@@ -11771,9 +10268,6 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               methods:
-                                description: |-
-                                  HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Bodies up
-                                  to 64 KiB are replayed. Defaults to GET, HEAD and OPTIONS without a body.
                                 items:
                                   maxLength: 32
                                   minLength: 1
@@ -11786,69 +10280,54 @@ spec:
                             type: object
                           sessionPersistence:
                             description: Keeps each client on one backend, by means
-                              of a cookie or header that the sidecar sets.
+                              of a cookie or header that the sidecar sets. See the
+                              policy reference.
                             nullable: true
                             properties:
                               absoluteTimeout:
-                                description: Maximum age of a session. If unset, sessions
-                                  do not expire.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               cookieConfig:
-                                description: Settings of the cookie.
                                 properties:
                                   lifetimeType:
-                                    description: |-
-                                      A Session cookie lasts until the browser is closed. A Permanent cookie lasts for `absoluteTimeout`,
-                                      which must be set. Defaults to `Session`.
                                     enum:
                                     - Session
                                     - Permanent
                                     type: string
                                 type: object
                               sessionName:
-                                description: Name of the cookie or header. Defaults
-                                  to a name that is unique to the route.
                                 maxLength: 128
                                 minLength: 1
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               type:
-                                description: |-
-                                  Whether the sidecar sets a cookie, or a response header that the client must send back. Defaults to
-                                  `Cookie`.
                                 enum:
                                 - Cookie
                                 - Header
                                 type: string
                             type: object
                           splitBy:
-                            description: |-
-                              Makes the split sticky: requests with the same authenticated user, header value or cookie value go to
-                              the same site. Requests without one are split randomly. Weight changes move as few users as possible.
+                            description: 'Makes the split sticky: requests with the
+                              same authenticated user, header value or cookie value
+                              go to the same site. See the policy reference.'
                             nullable: true
                             properties:
                               cookie:
-                                description: Name of a cookie that the application
-                                  sets.
                                 maxLength: 128
                                 minLength: 1
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               header:
-                                description: Name of a header, such as `X-User`.
                                 maxLength: 128
                                 minLength: 1
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               user:
-                                description: If `true`, requests with the same authenticated
-                                  client name go to the same site.
                                 enum:
                                 - true
                                 type: boolean
@@ -11859,19 +10338,14 @@ spec:
                                 : has(self.header) != has(self.cookie)'
                           timeouts:
                             description: Timeouts for this route, overriding the listener's.
+                              See the policy reference.
                             properties:
                               backendRequest:
-                                description: |-
-                                  Per-try timeout, until the end of the response. If the response has not started, requests that are
-                                  safe to retry go to another backend, and others get 504. Otherwise, the response is aborted.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               request:
-                                description: |-
-                                  Timeout for the entire request, including retries and bodies. Defaults to the listener's
-                                  `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -11912,10 +10386,8 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: |-
-                        Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
-                        change. Omit `address` and `port`. The Service's other ports are passed through. Requires
-                        `injection.mode` to resolve to `Native`, and affects only new pods.
+                      description: 'Intercepts traffic to a Service: its DNS names
+                        resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -11925,9 +10397,8 @@ spec:
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: |-
-                            Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                            allow access with the `sidecar.io/export-to` annotation.
+                          description: Namespace of the Service. Defaults to the policy's
+                            namespace.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -11954,42 +10425,45 @@ spec:
                         load balancer.
                       properties:
                         certificates:
-                          description: |-
-                            GET `/v1/certificates` returns the listener's self-signed certificate in PEM, or 404 if it has none.
-                            Exempt from `authentication`. Default: false.
+                          description: 'GET `/v1/certificates` returns the listener''s
+                            self-signed certificate in PEM, or 404 if it has none.
+                            Default: false.'
                           type: boolean
                         health:
-                          description: |-
-                            GET `/v1/health` returns 200 if any site has a healthy backend, and 502 otherwise. Exempt from
-                            `authentication`. Default: false.
+                          description: 'GET `/v1/health` returns 200 if any site has
+                            a healthy backend, and 502 otherwise. Default: false.'
                           type: boolean
                         metrics:
-                          description: |-
-                            GET `/.prometheus/metrics` returns requests, errors and bytes per backend, with the metric names of
-                            MinIO's sidekick. Subject to `authentication`. Default: false.
+                          description: 'GET `/.prometheus/metrics` returns requests,
+                            errors and bytes per backend, with the metric names of
+                            MinIO''s sidekick. Default: false.'
                           type: boolean
                       type: object
                     sites:
-                      description: |-
-                        Sites in failover order. The first site with a healthy backend receives all traffic. Defaults to the
-                        captured Service or host.
+                      description: Sites in failover order. Defaults to the captured
+                        Service or host.
                       items:
-                        description: A group of backends that fail over together.
+                        allOf:
+                        - anyOf:
+                          - properties:
+                              tls:
+                                enum:
+                                - 'any but empty: set or remove this key'
+                          - not:
+                              properties:
+                                tls:
+                                  not: {}
                         properties:
                           awsSigv4:
-                            description: |-
-                              Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that
-                              the application needs none.
+                            description: Signs requests to the backends with AWS Signature
+                              Version 4, using this site's credentials, so that the
+                              application needs none. See the policy reference.
                             nullable: true
                             properties:
                               credentialsSecret:
-                                description: |-
-                                  Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's
-                                  `awsCredentials` or the pod's cloud identity.
                                 nullable: true
                                 properties:
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -11998,41 +10472,27 @@ spec:
                                 - name
                                 type: object
                               region:
-                                description: Signing region, such as `eu-central-1`.
-                                  MinIO uses us-east-1 unless configured otherwise.
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               service:
-                                description: 'Signing name of the AWS service, such
-                                  as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               unsignedPayload:
-                                description: |-
-                                  Leaves S3 request bodies unsigned on plaintext connections too; over TLS they are never signed. If
-                                  false, a plaintext body is buffered for signing and limited to 4 MiB.
                                 type: boolean
                             required:
                             - region
                             type: object
                           backends:
-                            description: Sources of the site's backends. Requests
-                              are balanced across all of them.
+                            description: Sources of the site's backends. Fields as
+                              in spec.tcp.backends.
                             items:
-                              description: A source of backends. Exactly one of `service`,
-                                `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges
-                                    such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path.
-                                      {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                      to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -12081,44 +10541,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved
-                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -12132,19 +10575,14 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -12154,8 +10592,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port).
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -12167,9 +10603,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -12184,9 +10617,8 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           host:
-                            description: |-
-                              Overrides the `Host` header in requests and health checks. If a request's signature covers `Host`, as
-                              in S3, the original value is kept.
+                            description: Overrides the `Host` header in requests and
+                              health checks.
                             maxLength: 259
                             minLength: 1
                             nullable: true
@@ -12203,14 +10635,8 @@ spec:
                               so that it serves only routes that reference it.
                             type: boolean
                           protocol:
-                            description: |-
-                              Protocol used with the backends. Http1 is HTTP/1.1. Http2 is HTTP/2, with prior knowledge over
-                              plaintext; over TLS, backends must negotiate h2 through ALPN. Auto uses the backend's preference over
-                              TLS and HTTP/1.1 over plaintext. Defaults to `Http1`, unless `appProtocol` indicates HTTP/2. In a
-                              policy, if all backends are Service ports whose `appProtocol` is `kubernetes.io/h2c`, `h2c`, `http2`
-                              or `grpc`, the default is Http2 over plaintext and Auto over TLS. With Http1 or Auto, gRPC calls still
-                              try HTTP/2 and fall back to HTTP/1.1. WebSocket upgrades always use HTTP/1.1. Listeners always accept
-                              both protocols from clients.
+                            description: Protocol used with the backends. Defaults
+                              to `Http1`, unless `appProtocol` indicates HTTP/2.
                             enum:
                             - Http1
                             - Http2
@@ -12219,25 +10645,38 @@ spec:
                             nullable: true
                             type: string
                           tls:
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  caSecret:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    caSecret:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  identity:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    identity:
+                                      not: {}
                             description: Uses TLS for requests and health checks to
-                              the backends. If unset, they use plaintext.
+                              the backends. Fields as in spec.tcp.backendTls.
                             nullable: true
                             properties:
                               caSecret:
-                                description: Secret with the CA certificates used
-                                  to verify the server. Defaults to the Mozilla root
-                                  CAs.
                                 nullable: true
                                 properties:
                                   key:
-                                    description: 'Key in the Secret that holds the
-                                      PEM certificates. Default: ca.crt.'
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                     type: string
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -12246,12 +10685,9 @@ spec:
                                 - name
                                 type: object
                               clientCertificateSecret:
-                                description: Secret of type `kubernetes.io/tls` with
-                                  a client certificate, for servers that require one.
                                 nullable: true
                                 properties:
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -12260,18 +10696,20 @@ spec:
                                 - name
                                 type: object
                               identity:
-                                description: |-
-                                  Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                  only in a site's `tls` and a TCP listener's backendTls.
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      accounts:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        accounts:
+                                          not: {}
                                 nullable: true
                                 properties:
                                   accounts:
-                                    description: |-
-                                      ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                      in the Services' namespaces. Required for `addresses` and `dns` backends.
                                     items:
-                                      description: A ServiceAccount as NAMESPACE/NAME,
-                                        such as shop/web, or shop/* for a whole namespace.
                                       maxLength: 317
                                       pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                       type: string
@@ -12282,26 +10720,18 @@ spec:
                                     x-kubernetes-list-type: atomic
                                 type: object
                               insecureSkipVerify:
-                                description: 'Disables server verification, so anyone
-                                  on the path can read and modify traffic. For testing
-                                  only. Default: false.'
                                 type: boolean
                               maxVersion:
-                                description: Maximum TLS version. Defaults to `TLSv1.3`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               minVersion:
-                                description: Minimum TLS version. Defaults to `TLSv1.2`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               serverName:
-                                description: |-
-                                  Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                  `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                 maxLength: 253
                                 nullable: true
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -12336,43 +10766,36 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     slowStart:
-                      description: |-
-                        Time over which a new or recovered backend ramps up from 10% to its full share of requests. Disabled
-                        by default.
+                      description: Time over which a new or recovered backend ramps
+                        up from 10% to its full share of requests.
                       maxLength: 32
                       nullable: true
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                       type: string
                     timeouts:
-                      description: Request timeouts. Except for `total`, they do not
-                        expire while a body is still being transferred.
+                      description: Request timeouts.
                       properties:
                         connect:
                           description: 'Timeout for connecting to a backend, including
-                            TLS. Another backend is then tried. Default: 2s.'
+                            TLS. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         firstByte:
-                          description: |-
-                            Time to wait for the response to a GET or HEAD before it may be retried on another backend. With the
-                            default of 5s, it is retried only if the backend seems unhealthy, so that slow queries do not run
-                            twice. See `retries.slow`.
+                          description: Time to wait for the response to a GET or HEAD
+                            before it may be retried on another backend.
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: |-
-                            Fails a request that makes no progress in either direction for this long. Also closes idle client
-                            connections. Keep it generous for object stores, which can be silent for minutes while copying or
-                            assembling an object. Default: 5m.
+                          description: 'Fails a request that makes no progress in
+                            either direction for this long. Default: 5m.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         keepAlive:
-                          description: |-
-                            How long an idle backend connection is kept open. Must be below the backend's own idle timeout, which
-                            is 5s for some servers. `0s` disables connection reuse. Default: 3s.
+                          description: 'How long an idle backend connection is kept
+                            open. Default: 3s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -12392,18 +10815,34 @@ spec:
                           : ''5m'')].all(limit, limit.matches(''[1-9]'')) && (!has(self.total)
                           || self.total.matches(''[1-9]''))'
                     tls:
-                      description: Terminates TLS on this listener. If unset, it serves
-                        plaintext.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            clientCa:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              clientCa:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Terminates TLS on this listener.
                       nullable: true
                       properties:
                         certificateSecret:
-                          description: |-
-                            Secret of type `kubernetes.io/tls`, such as one from cert-manager. Renewed certificates are loaded
-                            without a restart.
+                          description: Secret of type `kubernetes.io/tls`, such as
+                            one from cert-manager.
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -12413,29 +10852,22 @@ spec:
                           type: object
                         clientCa:
                           description: Requests client certificates (mutual TLS).
+                            See the policy reference.
                           nullable: true
                           properties:
                             mode:
-                              description: |-
-                                Required rejects clients without a certificate; Optional accepts them. Untrusted certificates are
-                                always rejected. Default: Required.
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
-                              description: Secret with the CA certificates used to
-                                verify clients.
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -12447,17 +10879,12 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: |-
-                            Uses the sidecar's operator-issued identity as the certificate. Only clients whose sidecar runs as one
-                            of these ServiceAccounts may connect.
+                          description: Uses the sidecar's operator-issued identity
+                            as the certificate. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
-                                or `NAMESPACE/*` for a whole namespace.'
                               items:
-                                description: A ServiceAccount as NAMESPACE/NAME, such
-                                  as shop/web, or shop/* for a whole namespace.
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                 type: string
@@ -12475,15 +10902,11 @@ spec:
                           type: string
                         selfSigned:
                           description: Uses a self-signed certificate that each sidecar
-                            generates at startup.
+                            generates at startup. See the policy reference.
                           nullable: true
                           properties:
                             hosts:
-                              description: Host names and IP addresses to include
-                                in the certificate.
                               items:
-                                description: A DNS name such as s3.example.com, without
-                                  scheme or port.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
@@ -12503,29 +10926,23 @@ spec:
                           define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context. If
-                        unset, trace headers are forwarded unchanged.
+                      description: Traces each request using W3C Trace Context.
                       nullable: true
                       properties:
                         export:
                           description: Sends a span for each sampled request to an
-                            OpenTelemetry collector.
+                            OpenTelemetry collector. See the policy reference.
                           nullable: true
                           properties:
                             headersSecret:
-                              description: 'Secret with headers for the collector,
-                                such as an API key, one `Name: value` per line.'
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the headers.
-                                    Default: headers.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -12534,32 +10951,21 @@ spec:
                               - name
                               type: object
                             serviceName:
-                              description: 'Value of `service.name` in spans. Default:
-                                sidecar.'
                               maxLength: 255
                               minLength: 1
                               type: string
                             tls:
-                              description: |-
-                                TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                image).
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used
-                                    to verify the server. Defaults to the Mozilla
-                                    root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the
-                                        PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -12568,13 +10974,9 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls`
-                                    with a client certificate, for servers that require
-                                    one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -12583,19 +10985,10 @@ spec:
                                   - name
                                   type: object
                                 identity:
-                                  description: |-
-                                    Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                    only in a site's `tls` and a TCP listener's backendTls.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: |-
-                                        ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                        in the Services' namespaces. Required for `addresses` and `dns` backends.
                                       items:
-                                        description: A ServiceAccount as NAMESPACE/NAME,
-                                          such as shop/web, or shop/* for a whole
-                                          namespace.
                                         maxLength: 317
                                         pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                         type: string
@@ -12606,26 +10999,18 @@ spec:
                                       x-kubernetes-list-type: atomic
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone
-                                    on the path can read and modify traffic. For testing
-                                    only. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: |-
-                                    Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                    `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -12645,8 +11030,6 @@ spec:
                                   || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                                   ? self.insecureSkipVerify : false))'
                             url:
-                              description: URL of the collector's traces endpoint,
-                                such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
@@ -12660,35 +11043,29 @@ spec:
                               TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
-                          description: |-
-                            Samples one in this many new traces, chosen at random. A trace that a client started keeps the
-                            client's sampling decision. Default: 1.
+                          description: 'Samples one in this many new traces, chosen
+                            at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
                       type: object
                     trafficDistribution:
-                      description: |-
-                        Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
-                        PreferSameZone always prefers them, and None ignores zones. The zone comes from the pod label
-                        `topology.kubernetes.io/zone`, set by Kubernetes 1.35 and later. Default: Auto.
+                      description: 'Whether to prefer backends in the pod''s zone.
+                        Default: Auto.'
                       enum:
                       - Auto
                       - PreferSameZone
                       - None
                       type: string
                     trustedProxies:
-                      description: |-
-                        Networks of trusted proxies, such as an ingress controller. Their X-Forwarded-For and
-                        X-Forwarded-Proto headers determine the client address and scheme for rate limits, logs and backends.
-                        If forwardedHeaders is set, these headers are removed from untrusted requests.
+                      description: Networks of trusted proxies, such as an ingress
+                        controller.
                       items:
-                        description: A CIDR range such as 10.0.0.0/8 or fd00::/8,
-                          or a single address.
                         maxLength: 43
                         pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
                         type: string
                       maxItems: 32
+                      nullable: true
                       type: array
                       x-kubernetes-list-type: atomic
                   required:
@@ -12796,14 +11173,11 @@ spec:
                     - Never
                     type: string
                   imagePullSecrets:
-                    description: |-
-                      Secrets to add to the pod's `imagePullSecrets`, besides those in the chart value
-                      `sidecarImage.pullSecrets`.
+                    description: Secrets to add to the pod's `imagePullSecrets`, besides
+                      those in the chart value `sidecarImage.pullSecrets`.
                     items:
-                      description: A Secret with registry credentials.
                       properties:
                         name:
-                          description: Name of the Secret in the pod's namespace.
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -12817,42 +11191,34 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                   livenessProbe:
-                    description: |-
-                      Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3
-                      failures.
+                    description: Timings of the liveness probe. Defaults to a period
+                      of 10 seconds, a timeout of 5 seconds and 3 failures. See the
+                      policy reference.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the
-                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the
-                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                     type: object
                   localMetrics:
-                    description: |-
-                      Serves the sidecar's metrics only inside the pod. To expose them to clients with a certificate, add a
-                      listener with tls.clientCa and the backend `127.0.0.1:15470`.
+                    description: Serves the sidecar's metrics only inside the pod.
                     type: boolean
                   logLevel:
                     default: info
@@ -12866,41 +11232,34 @@ spec:
                     type: string
                   mode:
                     default: Auto
-                    description: |-
-                      Native injects a Kubernetes native sidecar in initContainers. Container injects a regular container.
-                      Auto uses Native if all nodes matching the pod's nodeSelector run 1.29 or later.
+                    description: Native injects a Kubernetes native sidecar in initContainers.
                     enum:
                     - Auto
                     - Native
                     - Container
                     type: string
                   onChange:
-                    description: |-
-                      Action for running pods whose sidecar is outdated. Restart evicts them one at a time, respecting
-                      PodDisruptionBudgets, if their owner will replace them. Restart requires the chart value
-                      `eviction.enabled`. Defaults to `Ignore`.
+                    description: Action for running pods whose sidecar is outdated.
+                      Defaults to `Ignore`.
                     enum:
                     - Ignore
                     - Restart
                     type: string
                   onMissed:
-                    description: |-
-                      Action for opted-in pods that started without a sidecar. Restart works as it does for `onChange`.
+                    description: Action for opted-in pods that started without a sidecar.
                       Defaults to `Ignore`.
                     enum:
                     - Ignore
                     - Restart
                     type: string
                   proxy:
-                    description: |-
-                      Forward proxy for the sidecar's requests to STS, cache stores and token issuers. Backends and the API
-                      server are never proxied.
+                    description: Forward proxy for the sidecar's requests to STS,
+                      cache stores and token issuers.
                     nullable: true
                     properties:
                       noProxy:
-                        description: |-
-                          Hosts that bypass the proxy: domains and IP addresses, each with an optional port, and CIDR ranges.
-                          Loopback and cluster Services need not be listed.
+                        description: 'Hosts that bypass the proxy: domains and IP
+                          addresses, each with an optional port, and CIDR ranges.'
                         items:
                           maxLength: 260
                           minLength: 1
@@ -12917,20 +11276,17 @@ spec:
                         pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                         type: string
                       urlSecret:
-                        description: |-
-                          Secret with the URL of a proxy that needs credentials, such as
-                          `http://USER:PASSWORD@proxy.example.com:3128`.
+                        description: Secret with the URL of a proxy that needs credentials,
+                          such as `http://USER:PASSWORD@proxy.example.com:3128`.
                         nullable: true
                         properties:
                           key:
                             default: url
-                            description: Key in the Secret that holds the URL.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                             type: string
                           name:
-                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -12947,20 +11303,15 @@ spec:
                       limits: {}
                       requests: {}
                     description: CPU, memory and ephemeral storage requests and limits
-                      for the sidecar.
+                      for the sidecar. See the policy reference.
                     properties:
                       limits:
                         default: {}
-                        description: |-
-                          Resource limits. Defaults to `128Mi` memory and no CPU limit. The default memory limit is higher with
-                          a cache or a large key-value store. A CPU limit can cause throttling.
                         properties:
                           cpu:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -12971,8 +11322,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -12983,8 +11332,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -12994,15 +11341,11 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: Resources that the scheduler reserves. Defaults
-                          to `50m` CPU and `32Mi` memory.
                         properties:
                           cpu:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -13013,8 +11356,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -13025,8 +11366,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1,
-                              128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999
                             minimum: 0
@@ -13052,9 +11391,8 @@ spec:
                         || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage)))
                         <= 0'
                   rollout:
-                    description: |-
-                      Rolls out a new image, from the policy or the operator, to a fraction of new pods first. If unset, all
-                      new pods get it immediately.
+                    description: Rolls out a new image, from the policy or the operator,
+                      to a fraction of new pods first.
                     nullable: true
                     properties:
                       approvedImage:
@@ -13068,63 +11406,54 @@ spec:
                       canary:
                         default: 10%
                         description: Percentage of new pods that get the new image
-                          first. The rest get the previous image.
+                          first.
                         maxLength: 4
                         pattern: ^([1-9][0-9]?|100)%$
                         type: string
                       proceed:
                         default: Automatic
-                        description: |-
-                          Automatic promotes the image to all new pods once `window` has elapsed. Manual waits until
-                          approvedImage names the image.
+                        description: Automatic promotes the image to all new pods
+                          once `window` has elapsed.
                         enum:
                         - Automatic
                         - Manual
                         type: string
                       window:
                         default: 10m
-                        description: |-
-                          How long the first canary pod must run before all new pods get the image. A canary pod that has
-                          completed still counts. The rollout halts if a sidecar crashes or does not start within 5 minutes.
+                        description: How long the first canary pod must run before
+                          all new pods get the image.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                     type: object
                   runAsUser:
-                    description: User ID of the sidecar. Defaults to `65532`. On OpenShift,
-                      the default is in the namespace's range.
+                    description: User ID of the sidecar. Defaults to `65532`.
                     maximum: 2147483647
                     minimum: 1
                     nullable: true
                     type: integer
                   startupProbe:
-                    description: |-
-                      Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600
-                      failures.
+                    description: Timings of the startup probe. Defaults to a period
+                      of 1 second, a timeout of 2 seconds and 600 failures. Fields
+                      as in spec.injection.livenessProbe.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the
-                          kubelet restarts the sidecar.
                         maximum: 86400
                         minimum: 1
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the
-                          first probe.
                         maximum: 3600
                         minimum: 0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600
                         minimum: 1
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600
                         minimum: 1
                         nullable: true
@@ -13132,15 +11461,12 @@ spec:
                     type: object
                   volumeMounts:
                     default: []
-                    description: |-
-                      Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. A pod
-                      that lacks one of them is rejected.
+                    description: Pod volumes to mount in the sidecar, for Unix sockets
+                      shared with the application or for a cache.
                     items:
-                      description: A pod volume mounted in the sidecar.
                       properties:
                         mountPath:
-                          description: Mount path in the sidecar. The application
-                            may use a different path.
+                          description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
                           pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -13152,9 +11478,7 @@ spec:
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
-                          description: 'Mounts the volume read-only. The sidecar can
-                            still connect to Unix sockets in the volume. Default:
-                            false.'
+                          description: 'Mounts the volume read-only. Default: false.'
                           type: boolean
                       required:
                       - mountPath
@@ -13177,10 +11501,7 @@ spec:
                     - mountPath
                     x-kubernetes-list-type: map
                   watchOwnPod:
-                    description: |-
-                      Stops the sidecar when the application exits. Jobs require this if `mode` is `Container`. It grants
-                      the pod's ServiceAccount read access to pods in the namespace. If false, the application must send
-                      `POST http://127.0.0.1:15470/quit`.
+                    description: Stops the sidecar when the application exits.
                     type: boolean
                 type: object
               kv:
@@ -13193,9 +11514,7 @@ spec:
                     - {}
                     - {}
                     default: 64Mi
-                    description: |-
-                      Memory for keys and values. Writes that do not fit get 507. In a policy, the sidecar's memory limit
-                      must be at least 32Mi higher; if you set no limit, the operator allows 64Mi of headroom.
+                    description: Memory for keys and values.
                     maxLength: 24
                     maximum: 999999999
                     minimum: 0
@@ -13215,15 +11534,13 @@ spec:
                     properties:
                       interval:
                         default: 5m
-                        description: Interval between snapshots. A snapshot is also
-                          written at shutdown.
+                        description: Interval between snapshots.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       mountPath:
-                        description: |-
-                          Directory under one of `injection.volumeMounts`, with space for twice the data. Each pod needs its own
-                          volume, as in a StatefulSet.
+                        description: Directory under one of `injection.volumeMounts`,
+                          with space for twice the data.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -13244,24 +11561,48 @@ spec:
                     >= 0 && quantity(string(self.maxSize)).compareTo(quantity('64Gi'))
                     <= 0
               mesh:
-                description: |-
-                  Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between
-                  pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they
-                  capture. Affects only new pods.
+                allOf:
+                - anyOf:
+                  - properties:
+                      allow:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        allow:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      mode:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        mode:
+                          not: {}
+                description: Captures every Service of the namespace, balances its
+                  calls, and encrypts them with mutual TLS between pods that have
+                  a sidecar. Listeners in `http` and `tcp` take precedence for the
+                  ports that they capture. Affects only new pods.
                 nullable: true
                 properties:
                   allow:
-                    description: |-
-                      The callers that each ServiceAccount admits. An account that no rule names in `to` admits every
-                      identity.
+                    description: The callers that each ServiceAccount admits.
                     items:
-                      description: Allows some ServiceAccounts to call others.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            ports:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              ports:
+                                not: {}
                       properties:
                         from:
-                          description: The callers. An empty list admits nobody.
+                          description: The callers.
                           items:
-                            description: A ServiceAccount as NAMESPACE/NAME, such
-                              as shop/web, or shop/* for a whole namespace.
                             maxLength: 317
                             pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                             type: string
@@ -13276,6 +11617,7 @@ spec:
                             minimum: 1
                             type: integer
                           maxItems: 64
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         to:
@@ -13295,6 +11637,7 @@ spec:
                       - to
                       type: object
                     maxItems: 128
+                    nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
                   exclude:
@@ -13309,18 +11652,16 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   mode:
-                    description: |-
-                      Permissive uses mutual TLS wherever both pods have a sidecar, and only counts the calls that `allow`
-                      would deny. Strict never sends plaintext to the mesh's Services and enforces `allow`. With
-                      `capture: Redirect`, Strict also closes the plaintext ports of new pods. Defaults to `Permissive`.
+                    description: Permissive uses mutual TLS wherever both pods have
+                      a sidecar, and only counts the calls that `allow` would deny.
+                      Defaults to `Permissive`.
                     enum:
                     - Permissive
                     - Strict
+                    nullable: true
                     type: string
                   namespaces:
-                    description: |-
-                      Other namespaces whose Services are captured too. Each must export its Services to this namespace
-                      with the `sidecar.io/export-to` annotation.
+                    description: Other namespaces whose Services are captured too.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -13330,11 +11671,19 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   open:
-                    description: |-
-                      Ports that accept every caller, even in plaintext, such as those for an ingress controller or
-                      Prometheus.
+                    description: Ports that accept every caller, even in plaintext,
+                      such as those for an ingress controller or Prometheus.
                     items:
-                      description: Opens ports to every caller.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            to:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              to:
+                                not: {}
                       properties:
                         ports:
                           description: Container ports to open.
@@ -13355,6 +11704,7 @@ spec:
                             pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                       required:
@@ -13367,31 +11717,16 @@ spec:
               namespaceSelector:
                 default: {}
                 description: Selects the namespaces that this policy applies to. Defaults
-                  to all namespaces.
+                  to all namespaces. See the policy reference.
                 properties:
                   matchExpressions:
-                    description: matchExpressions is a list of label selector requirements.
-                      The requirements are ANDed.
                     items:
-                      description: A label selector requirement is a selector that
-                        contains values, a key, and an operator that relates the key
-                        and values.
                       properties:
                         key:
-                          description: key is the label key that the selector applies
-                            to.
                           type: string
                         operator:
-                          description: operator represents a key's relationship to
-                            a set of values. Valid operators are In, NotIn, Exists
-                            and DoesNotExist.
                           type: string
                         values:
-                          description: values is an array of string values. If the
-                            operator is In or NotIn, the values array must be non-empty.
-                            If the operator is Exists or DoesNotExist, the values
-                            array must be empty. This array is replaced during a strategic
-                            merge patch.
                           items:
                             type: string
                           type: array
@@ -13403,41 +11738,21 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
-                    description: matchLabels is a map of {key,value} pairs. A single
-                      {key,value} in the matchLabels map is equivalent to an element
-                      of matchExpressions, whose key field is "key", the operator
-                      is "In", and the values array contains only "value". The requirements
-                      are ANDed.
                     type: object
                 type: object
               podSelector:
                 default: {}
                 description: Selects the opted-in pods that this policy applies to.
-                  Defaults to all opted-in pods in the namespace.
+                  Defaults to all opted-in pods in the namespace. Fields as in spec.namespaceSelector.
                 properties:
                   matchExpressions:
-                    description: matchExpressions is a list of label selector requirements.
-                      The requirements are ANDed.
                     items:
-                      description: A label selector requirement is a selector that
-                        contains values, a key, and an operator that relates the key
-                        and values.
                       properties:
                         key:
-                          description: key is the label key that the selector applies
-                            to.
                           type: string
                         operator:
-                          description: operator represents a key's relationship to
-                            a set of values. Valid operators are In, NotIn, Exists
-                            and DoesNotExist.
                           type: string
                         values:
-                          description: values is an array of string values. If the
-                            operator is In or NotIn, the values array must be non-empty.
-                            If the operator is Exists or DoesNotExist, the values
-                            array must be empty. This array is replaced during a strategic
-                            merge patch.
                           items:
                             type: string
                           type: array
@@ -13449,67 +11764,69 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
-                    description: matchLabels is a map of {key,value} pairs. A single
-                      {key,value} in the matchLabels map is equivalent to an element
-                      of matchExpressions, whose key field is "key", the operator
-                      is "In", and the values array contains only "value". The requirements
-                      are ANDed.
                     type: object
                 type: object
               priority:
                 default: 0
-                description: |-
-                  If several policies select a pod, the highest priority wins. Ties go to the oldest policy, then to the
-                  first by name.
+                description: If several policies select a pod, the highest priority
+                  wins. Ties go to the oldest policy, then to the first by name.
                 format: int32
                 maximum: 1000000
                 minimum: -1000000
                 type: integer
               tcp:
-                description: |-
-                  TCP listeners that the sidecar opens for the application. Each connection is proxied unchanged to one
-                  backend.
+                description: TCP listeners that the sidecar opens for the application.
+                  Each connection is proxied unchanged to one backend.
                 items:
-                  description: A local address whose TCP connections are proxied unchanged
-                    to backends.
+                  allOf:
+                  - anyOf:
+                    - properties:
+                        backendTls:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          backendTls:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        tls:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          tls:
+                            not: {}
                   properties:
                     accessLog:
                       description: Logs one line to standard output when a connection
-                        ends. Disabled by default.
+                        ends.
                       nullable: true
                       properties:
                         errorsOnly:
                           description: Logs only connections and sessions that ended
-                            abnormally. Their log lines have a `cause` field.
+                            abnormally.
                           type: boolean
                         format:
-                          description: |-
-                            Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                            have the same fields. Default: Json.
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
-                          description: |-
-                            Logs one in this many connections or sessions, chosen at random. Abnormal terminations are always
-                            logged. Default: 1.
+                          description: 'Logs one in this many connections or sessions,
+                            chosen at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
                       type: object
                     address:
-                      description: |-
-                        Address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
-                        also serves remote clients. `unix:/path` is a Unix socket; in a policy, it must be under one of
-                        `injection.volumeMounts`. Default: 127.0.0.1.
+                      description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
                       type: string
                     backendLimits:
-                      description: |-
-                        Concurrency limits per backend, for this sidecar. Clients are queued if all backends are at their
-                        limit.
+                      description: Concurrency limits per backend, for this sidecar.
                       properties:
                         maxConnections:
                           description: Maximum connections per backend. Defaults to
@@ -13519,8 +11836,7 @@ spec:
                           nullable: true
                           type: integer
                         maxQueued:
-                          description: 'Maximum queued clients. Further clients are
-                            disconnected immediately. Default: 1024.'
+                          description: 'Maximum queued clients. Default: 1024.'
                           maximum: 65536
                           minimum: 0
                           type: integer
@@ -13535,9 +11851,27 @@ spec:
                       - message: queueTimeout must be longer than zero
                         rule: '(has(self.queueTimeout) ? self.queueTimeout : ''5s'').matches(''[1-9]'')'
                     backendTls:
-                      description: |-
-                        Originates TLS to the backends and verifies their certificates on behalf of the application. If unset,
-                        traffic passes through unchanged.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            caSecret:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              caSecret:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Originates TLS to the backends and verifies their
+                        certificates on behalf of the application.
                       nullable: true
                       properties:
                         caSecret:
@@ -13546,14 +11880,11 @@ spec:
                           nullable: true
                           properties:
                             key:
-                              description: 'Key in the Secret that holds the PEM certificates.
-                                Default: ca.crt.'
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -13567,7 +11898,6 @@ spec:
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -13576,18 +11906,22 @@ spec:
                           - name
                           type: object
                         identity:
-                          description: |-
-                            Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                            only in a site's `tls` and a TCP listener's backendTls.
+                          allOf:
+                          - anyOf:
+                            - properties:
+                                accounts:
+                                  enum:
+                                  - 'any but empty: set or remove this key'
+                            - not:
+                                properties:
+                                  accounts:
+                                    not: {}
+                          description: Mutual TLS with operator-issued identities.
+                            See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: |-
-                                ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                in the Services' namespaces. Required for `addresses` and `dns` backends.
                               items:
-                                description: A ServiceAccount as NAMESPACE/NAME, such
-                                  as shop/web, or shop/* for a whole namespace.
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                 type: string
@@ -13599,8 +11933,7 @@ spec:
                           type: object
                         insecureSkipVerify:
                           description: 'Disables server verification, so anyone on
-                            the path can read and modify traffic. For testing only.
-                            Default: false.'
+                            the path can read and modify traffic. Default: false.'
                           type: boolean
                         maxVersion:
                           description: Maximum TLS version. Defaults to `TLSv1.3`.
@@ -13615,18 +11948,15 @@ spec:
                           - TLSv1.3
                           type: string
                         serverName:
-                          description: |-
-                            Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                            `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
+                          description: Name to verify in the server's certificate
+                            and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc`
+                            for a Service, or the IP of a static address.
                           maxLength: 253
                           nullable: true
                           pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                           type: string
                         startTls:
-                          description: |-
-                            Negotiates TLS within the backends' protocol. Postgres uses SSLRequest, which all PostgreSQL and
-                            CockroachDB versions support. If unset, TLS starts immediately. PostgreSQL accepts that only from
-                            version 17, and only with `protocol: Postgres`.
+                          description: Negotiates TLS within the backends' protocol.
                           enum:
                           - Postgres
                           - null
@@ -13647,21 +11977,14 @@ spec:
                           || (has(self.insecureSkipVerify) ? self.insecureSkipVerify
                           : false))'
                     backends:
-                      description: |-
-                        Backend sources, balanced as one set. If routes are set, these backends serve clients that match no
-                        route or do not use TLS; if there are no backends, such clients are disconnected. Defaults to the
-                        captured Service or host, if any.
+                      description: Backend sources, balanced as one set. Defaults
+                        to the captured Service or host, if any.
                       items:
-                        description: A source of backends. Exactly one of `service`,
-                          `addresses` and `dns` must be set.
                         properties:
                           addresses:
                             description: Static addresses, `ip:port`, with ranges
                               such as `10.9.0.{1...4}:9000`.
                             items:
-                              description: ip:port (IPv6 in brackets) or unix:/path.
-                                {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                to four addresses.
                               maxLength: 80
                               not:
                                 not:
@@ -13709,43 +12032,28 @@ spec:
                             x-kubernetes-list-type: atomic
                           dns:
                             description: The addresses of a DNS name, re-resolved
-                              when its TTL expires.
+                              when its TTL expires. See the policy reference.
                             nullable: true
                             properties:
                               groupBy:
-                                description: |-
-                                  How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                  addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
                                 type: string
                               host:
-                                description: DNS name to resolve.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
                               port:
-                                description: |-
-                                  Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                  port.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
-                                description: |-
-                                  Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                  backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                  names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
                                 type: string
                               refresh:
-                                description: |-
-                                  Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                  to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -13759,19 +12067,16 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service.
+                            description: The endpoints of a Kubernetes Service. Fields
+                              as in spec.http.service.
                             nullable: true
                             properties:
                               name:
-                                description: Name of the Service.
                                 maxLength: 63
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               namespace:
-                                description: |-
-                                  Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                  allow access with the `sidecar.io/export-to` annotation.
                                 maxLength: 63
                                 minLength: 1
                                 nullable: true
@@ -13781,8 +12086,6 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: Number or name of the Service port (not
-                                  the target port).
                                 maxLength: 63
                                 maximum: 65535
                                 minimum: 1
@@ -13794,9 +12097,9 @@ spec:
                             - port
                             type: object
                           weight:
-                            description: |-
-                              Weight of each backend from this source, relative to the other backends of the site. A backend with
-                              weight 0 gets no new requests, but finishes those in flight. Default: 1.
+                            description: 'Weight of each backend from this source,
+                              relative to the other backends of the site. Default:
+                              1.'
                             maximum: 1000
                             minimum: 0
                             type: integer
@@ -13809,10 +12112,7 @@ spec:
                       type: array
                       x-kubernetes-list-type: atomic
                     balance:
-                      description: |-
-                        Load balancing algorithm. LeastConnections picks the backend with the fewest connections relative to
-                        its weight. TwoChoices picks the less loaded of two random backends. RoundRobin rotates through all
-                        backends. Random picks a backend at random. SourceHash hashes the client address. Default: LeastConnections.
+                      description: 'Load balancing algorithm. Default: LeastConnections.'
                       enum:
                       - LeastConnections
                       - TwoChoices
@@ -13821,21 +12121,27 @@ spec:
                       - SourceHash
                       type: string
                     connectTries:
-                      description: |-
-                        Number of backends to try before disconnecting the client. Backends that refuse the connection or are
-                        unroutable do not count. Default: 3.
+                      description: 'Number of backends to try before disconnecting
+                        the client. Default: 3.'
                       maximum: 100
                       minimum: 1
                       type: integer
                     health:
-                      description: |-
-                        Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is
-                        set.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            tls:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              tls:
+                                not: {}
+                      description: Active health checks for each backend. Defaults
+                        to a TCP connect every 5s, over TLS if backendTls is set.
                       properties:
                         enabled:
-                          description: |-
-                            Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
-                            connects (see outlierDetection). Default: true.
+                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
                           description: 'Number of consecutive successful checks that
@@ -13844,20 +12150,15 @@ spec:
                           minimum: 1
                           type: integer
                         http:
-                          description: |-
-                            Sends an HTTP GET, often to another port. For example, CockroachDB reports draining at
-                            `/health?ready=1`, which a TCP connect check cannot detect.
+                          description: Sends an HTTP GET, often to another port. See
+                            the policy reference.
                           nullable: true
                           properties:
                             expectedStatuses:
-                              description: 'Status codes that count as healthy, each
-                                a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: A status code such as 200, or a range
-                                  such as 200-299.
                                 maxLength: 7
                                 maximum: 599
                                 minimum: 100
@@ -13873,15 +12174,12 @@ spec:
                                 rule: self.all(entry, [entry].all(range, string(range).size()
                                   < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                             host:
-                              description: Host header. Defaults to the backend's
-                                address.
                               maxLength: 259
                               minLength: 1
                               nullable: true
                               pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
                               type: string
                             path:
-                              description: Path to request.
                               maxLength: 1024
                               minLength: 1
                               pattern: ^/[!-~]*$
@@ -13902,24 +12200,20 @@ spec:
                           minimum: 0
                           type: integer
                         mysql:
-                          description: |-
-                            Logs in to a MySQL or MariaDB server. Use this instead of a TCP connect, because these servers block
-                            hosts that connect without logging in.
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
-                              description: |-
-                                User to log in as. Create this user with no password and no privileges, or the server will log every
-                                check. Default: sidecar.
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
-                          description: |-
-                            Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. This
-                            prevents an outage when load makes all checks fail. Backends in the wrong role are never used. Default: true.
+                          description: 'Panic mode: if no healthy backend is left,
+                            uses backends that fail checks but accept connections.
+                            Default: true.'
                           type: boolean
                         port:
                           description: Port to send checks to. Defaults to the backend's
@@ -13929,33 +12223,25 @@ spec:
                           nullable: true
                           type: integer
                         postgres:
-                          description: |-
-                            Checks that a PostgreSQL server accepts sessions, and optionally its role. Passwords use SCRAM or MD5,
-                            or cleartext only over TLS.
+                          description: Checks that a PostgreSQL server accepts sessions,
+                            and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             database:
-                              description: Database to connect to. Defaults to the
-                                user name.
                               maxLength: 128
                               minLength: 1
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
-                              description: Secret with the password. Changes take
-                                effect within about a minute.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -13964,9 +12250,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Logs in and requires this role. Primary accepts writes; Replica is in recovery and read-only. A server
-                                in another role gets no traffic, even if it is the only one.
                               enum:
                               - Primary
                               - Replica
@@ -13974,33 +12257,25 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: 'User to log in as. The user requires only
-                                the CONNECT privilege. Default: sidecar.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
-                          description: |-
-                            Checks that a Redis server responds, and optionally its role. The password is sent in cleartext, so
-                            use TLS on untrusted networks.
+                          description: Checks that a Redis server responds, and optionally
+                            its role. See the policy reference.
                           nullable: true
                           properties:
                             passwordSecret:
-                              description: Secret with the password. Changes take
-                                effect within about a minute.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -14009,9 +12284,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Requires this role, as reported by ROLE. Master accepts writes; Replica replicates from a master. A
-                                server in another role gets no traffic, even if it is the only one.
                               enum:
                               - Master
                               - Replica
@@ -14019,7 +12291,6 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               minLength: 1
                               nullable: true
@@ -14035,25 +12306,19 @@ spec:
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         tls:
-                          description: |-
-                            TLS settings for the check, overriding backendTls. Use them when the application, not the sidecar,
-                            originates TLS. PostgreSQL checks negotiate TLS with SSLRequest.
+                          description: TLS settings for the check, overriding backendTls.
+                            Fields as in spec.tcp.backendTls.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to
-                                verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -14062,12 +12327,9 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with
-                                a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -14076,18 +12338,10 @@ spec:
                               - name
                               type: object
                             identity:
-                              description: |-
-                                Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                only in a site's `tls` and a TCP listener's backendTls.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: |-
-                                    ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                    in the Services' namespaces. Required for `addresses` and `dns` backends.
                                   items:
-                                    description: A ServiceAccount as NAMESPACE/NAME,
-                                      such as shop/web, or shop/* for a whole namespace.
                                     maxLength: 317
                                     pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                     type: string
@@ -14098,26 +12352,18 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone
-                                on the path can read and modify traffic. For testing
-                                only. Default: false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: |-
-                                Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -14137,31 +12383,26 @@ spec:
                               has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                               ? self.insecureSkipVerify : false))'
                         udp:
-                          description: Sends a datagram and waits for a reply. Only
-                            for UDP listeners.
+                          description: Sends a datagram and waits for a reply. See
+                            the policy reference.
                           nullable: true
                           properties:
                             expect:
-                              description: Expected reply prefix, as text. If neither
-                                `expect` nor `expectHex` is set, any reply passes.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
-                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
-                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
-                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -14174,9 +12415,8 @@ spec:
                               one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
-                          description: |-
-                            Number of consecutive failed checks that mark a backend down. With 1, detection takes at most
-                            `interval` plus `timeout`. Default: 1.
+                          description: 'Number of consecutive failed checks that mark
+                            a backend down. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -14197,10 +12437,8 @@ spec:
                           tls.identity'
                         rule: '!has(self.tls) || !has(self.tls.identity)'
                     hostnames:
-                      description: |-
-                        Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
-                        resolves to this listener, so its other ports work only if other listeners serve them. Use one
-                        listener per name.
+                      description: Intercepts traffic to an external host such as
+                        `db.example.com` on `port`.
                       items:
                         maxLength: 253
                         minLength: 1
@@ -14221,9 +12459,8 @@ spec:
                       description: 'TCP keepalive: detects dead peers on idle connections.'
                       properties:
                         after:
-                          description: |-
-                            Idle time before the first probe. Set it below the idle timeout of any firewalls and cloud load
-                            balancers on the path. Default: 30s.
+                          description: 'Idle time before the first probe. Default:
+                            30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -14251,40 +12488,28 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     onBackendDown:
-                      description: |-
-                        How to handle open connections to a backend that is marked down. Keep leaves them open. Close closes
-                        them, so that clients reconnect to another backend. Default: Keep.
+                      description: 'How to handle open connections to a backend that
+                        is marked down. Default: Keep.'
                       enum:
                       - Keep
                       - Close
                       type: string
                     outlierDetection:
-                      description: |-
-                        Passive health checks. Temporarily ejects a backend after consecutive failures while other backends
-                        succeed. A failure is a connection that is refused, or dropped before the backend's first byte.
+                      description: Passive health checks. Fields as in spec.http.outlierDetection.
                       properties:
                         baseEjectionTime:
-                          description: 'Duration of the first ejection. Each consecutive
-                            ejection is longer by this amount. Default: 30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         consecutiveErrors:
-                          description: 'Number of consecutive failures that eject
-                            a backend. 0 disables ejection. Default: 5.'
                           maximum: 1000
                           minimum: 0
                           type: integer
                         maxEjectedPercent:
-                          description: |-
-                            Maximum percentage of a site's usable backends that can be ejected, rounded down. For example, 50
-                            allows one ejection among two or three backends. The last backend of the last site is never ejected. Default: 50.
                           maximum: 100
                           minimum: 0
                           type: integer
                         maxEjectionTime:
-                          description: 'Maximum duration of an ejection. Default:
-                            5m.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -14297,9 +12522,7 @@ spec:
                           ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime)
                           ? self.maxEjectionTime : ''5m''))'
                     port:
-                      description: |-
-                        Port to listen on. Omit it for a Unix socket, and in a policy if `service` is set. Port 15470 is
-                        reserved.
+                      description: Port to listen on.
                       maximum: 65535
                       minimum: 1
                       nullable: true
@@ -14309,27 +12532,22 @@ spec:
                           /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     protocol:
-                      description: |-
-                        Application protocol to inspect. If unset, traffic is not inspected. With Postgres, cancel requests
-                        reach the server that runs the query. Setting `startTls` implies this field.
+                      description: Application protocol to inspect.
                       enum:
                       - Postgres
                       - null
                       nullable: true
                       type: string
                     proxyProtocol:
-                      description: PROXY protocol settings. Proxies use this protocol
-                        to pass on the client address.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
-                          description: |-
-                            Requires a PROXY protocol v1 or v2 header and closes connections without one. Clients can claim any
-                            address, so use it only if nothing but a proxy can reach the listener. Default: false.
+                          description: 'Requires a PROXY protocol v1 or v2 header
+                            and closes connections without one. Default: false.'
                           type: boolean
                         send:
-                          description: |-
-                            PROXY protocol version to send to backends, before any TLS handshake. If unset, they see the sidecar's
-                            address.
+                          description: PROXY protocol version to send to backends,
+                            before any TLS handshake.
                           enum:
                           - V1
                           - V2
@@ -14338,9 +12556,9 @@ spec:
                           type: string
                       type: object
                     rebalance:
-                      description: |-
-                        When a backend joins or recovers, closes excess connections to other backends, longest idle first, so
-                        that clients reconnect. If unset, existing connections stay where they are.
+                      description: When a backend joins or recovers, closes excess
+                        connections to other backends, longest idle first, so that
+                        clients reconnect.
                       nullable: true
                       properties:
                         connectionsPerSecond:
@@ -14350,10 +12568,8 @@ spec:
                           minimum: 1
                           type: integer
                         quiet:
-                          description: |-
-                            Minimum idle time before rebalancing closes a connection. To avoid interrupting a query, the last data
-                            must have come from the backend. Closing rolls back an open transaction, so set this above the longest
-                            pause within a transaction. Default: 5s.
+                          description: 'Minimum idle time before rebalancing closes
+                            a connection. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -14365,22 +12581,14 @@ spec:
                       description: Routes connections by TLS server name (SNI), without
                         terminating TLS.
                       items:
-                        description: Backends for connections with a matching TLS
-                          server name.
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
+                            description: Backend sources, balanced as one set. Fields
+                              as in spec.tcp.backends.
                             items:
-                              description: A source of backends. Exactly one of `service`,
-                                `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges
-                                    such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path.
-                                      {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                      to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -14429,44 +12637,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved
-                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -14480,19 +12671,14 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -14502,8 +12688,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port).
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -14515,9 +12699,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -14542,12 +12723,9 @@ spec:
                                 a route: choose another name'
                               rule: self != 'all'
                           serverNames:
-                            description: |-
-                              Server names to match, such as `a.example.com`, or `*.example.com` for all subdomains. Exact names win
-                              over wildcards, and longer wildcards over shorter ones. Names must be unique across routes.
+                            description: Server names to match, such as `a.example.com`,
+                              or `*.example.com` for all subdomains.
                             items:
-                              description: A server name such as a.example.com, or
-                                *.example.com for subdomains.
                               maxLength: 253
                               pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
                               type: string
@@ -14567,22 +12745,17 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: |-
-                        Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
-                        change. Omit `address` and `port`. The Service's other ports are passed through. Requires
-                        `injection.mode` to resolve to `Native`, and affects only new pods.
+                      description: 'Intercepts traffic to a Service: its DNS names
+                        resolve to this listener, so application URLs need not change.
+                        Fields as in spec.http.service.'
                       nullable: true
                       properties:
                         name:
-                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: |-
-                            Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                            allow access with the `sidecar.io/export-to` annotation.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -14592,8 +12765,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Number or name of the Service port (not the
-                            target port).
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -14605,26 +12776,16 @@ spec:
                       - port
                       type: object
                     sites:
-                      description: |-
-                        Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
-                        connections.
+                      description: Sites in failover order, instead of `backends`.
                       items:
-                        description: A group of backends in the failover order of
-                          a TCP or UDP listener.
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
+                            description: Backend sources, balanced as one set. Fields
+                              as in spec.tcp.backends.
                             items:
-                              description: A source of backends. Exactly one of `service`,
-                                `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges
-                                    such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path.
-                                      {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                      to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -14673,44 +12834,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved
-                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -14724,19 +12868,14 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -14746,8 +12885,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port).
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -14759,9 +12896,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -14796,9 +12930,8 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     slowStart:
-                      description: |-
-                        Time over which a new or recovered backend ramps up from 10% to its full share of new connections.
-                        Disabled by default.
+                      description: Time over which a new or recovered backend ramps
+                        up from 10% to its full share of new connections.
                       maxLength: 32
                       nullable: true
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -14808,22 +12941,20 @@ spec:
                       properties:
                         connect:
                           description: 'Timeout for connecting to a backend, including
-                            TLS. Another backend is then tried. Default: 5s.'
+                            TLS. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: |-
-                            Closes a connection with no traffic in either direction for this long. Pooled connections can be idle
-                            for a long time. `0s` disables the timeout. Default: 1h.
+                          description: 'Closes a connection with no traffic in either
+                            direction for this long. Default: 1h.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         user:
-                          description: |-
-                            Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long
-                            because the peer is dead or not reading. If unset, the kernel drops dead peers after about 15 minutes,
-                            and stalled readers are subject to `idle`.
+                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection
+                            if sent data is unacknowledged for this long because the
+                            peer is dead or not reading.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -14834,18 +12965,34 @@ spec:
                         rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'')
                           && (!has(self.user) || self.user.matches(''[1-9]''))'
                     tls:
-                      description: Terminates client TLS. If unset, traffic passes
-                        through unchanged, encrypted or not.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            clientCa:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              clientCa:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Terminates client TLS.
                       nullable: true
                       properties:
                         certificateSecret:
-                          description: |-
-                            Secret of type `kubernetes.io/tls`, such as one from cert-manager. Renewed certificates are loaded
-                            without a restart.
+                          description: Secret of type `kubernetes.io/tls`, such as
+                            one from cert-manager.
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -14855,29 +13002,22 @@ spec:
                           type: object
                         clientCa:
                           description: Requests client certificates (mutual TLS).
+                            Fields as in spec.http.tls.clientCa.
                           nullable: true
                           properties:
                             mode:
-                              description: |-
-                                Required rejects clients without a certificate; Optional accepts them. Untrusted certificates are
-                                always rejected. Default: Required.
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
-                              description: Secret with the CA certificates used to
-                                verify clients.
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -14889,17 +13029,12 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: |-
-                            Uses the sidecar's operator-issued identity as the certificate. Only clients whose sidecar runs as one
-                            of these ServiceAccounts may connect.
+                          description: Uses the sidecar's operator-issued identity
+                            as the certificate. Fields as in spec.http.tls.identity.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
-                                or `NAMESPACE/*` for a whole namespace.'
                               items:
-                                description: A ServiceAccount as NAMESPACE/NAME, such
-                                  as shop/web, or shop/* for a whole namespace.
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                 type: string
@@ -14916,24 +13051,19 @@ spec:
                           - TLSv1.3
                           type: string
                         plainText:
-                          description: |-
-                            How to handle clients that do not request TLS. Refuse returns an error that asks for TLS. Allow serves
-                            them in plaintext without a certificate, regardless of `clientCa`. Defaults to `Refuse`.
+                          description: How to handle clients that do not request TLS.
+                            Defaults to `Refuse`.
                           enum:
                           - Refuse
                           - Allow
                           type: string
                         selfSigned:
                           description: Uses a self-signed certificate that each sidecar
-                            generates at startup.
+                            generates at startup. Fields as in spec.http.tls.selfSigned.
                           nullable: true
                           properties:
                             hosts:
-                              description: Host names and IP addresses to include
-                                in the certificate.
                               items:
-                                description: A DNS name such as s3.example.com, without
-                                  scheme or port.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
@@ -14944,10 +13074,7 @@ spec:
                           - hosts
                           type: object
                         startTls:
-                          description: |-
-                            Lets clients negotiate TLS within their protocol. Postgres uses SSLRequest, which all clients support
-                            (`sslmode=require` or stricter), and also accepts direct TLS (`sslnegotiation=direct`). If unset, TLS
-                            starts with the first byte.
+                          description: Lets clients negotiate TLS within their protocol.
                           enum:
                           - Postgres
                           - null
@@ -14963,9 +13090,8 @@ spec:
                           define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     trafficDistribution:
-                      description: |-
-                        Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
-                        PreferSameZone always prefers them, and None ignores zones. Default: Auto.
+                      description: 'Whether to prefer backends in the pod''s zone.
+                        Default: Auto.'
                       enum:
                       - Auto
                       - PreferSameZone
@@ -15040,59 +13166,39 @@ spec:
                     && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b,
                     has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
               udp:
-                description: |-
-                  UDP listeners that the sidecar opens for the application. Each client's datagrams are proxied to one
-                  backend.
+                description: UDP listeners that the sidecar opens for the application.
+                  Each client's datagrams are proxied to one backend.
                 items:
-                  description: A local address whose UDP datagrams are proxied to
-                    backends.
                   properties:
                     accessLog:
                       description: Logs one line to standard output when a session
-                        ends. Disabled by default.
+                        ends. Fields as in spec.tcp.accessLog.
                       nullable: true
                       properties:
                         errorsOnly:
-                          description: Logs only connections and sessions that ended
-                            abnormally. Their log lines have a `cause` field.
                           type: boolean
                         format:
-                          description: |-
-                            Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                            have the same fields. Default: Json.
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
-                          description: |-
-                            Logs one in this many connections or sessions, chosen at random. Abnormal terminations are always
-                            logged. Default: 1.
                           maximum: 1000000
                           minimum: 1
                           type: integer
                       type: object
                     address:
-                      description: |-
-                        IP address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
-                        also serves remote clients. Default: 127.0.0.1.
+                      description: 'IP address to listen on. Default: 127.0.0.1.'
                       maxLength: 15
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
                       type: string
                     backends:
                       description: Backend sources, balanced as one set. Defaults
-                        to the captured Service or host.
+                        to the captured Service or host. Fields as in spec.tcp.backends.
                       items:
-                        description: A source of backends. Exactly one of `service`,
-                          `addresses` and `dns` must be set.
                         properties:
                           addresses:
-                            description: Static addresses, `ip:port`, with ranges
-                              such as `10.9.0.{1...4}:9000`.
                             items:
-                              description: ip:port (IPv6 in brackets) or unix:/path.
-                                {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                to four addresses.
                               maxLength: 80
                               not:
                                 not:
@@ -15139,44 +13245,27 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           dns:
-                            description: The addresses of a DNS name, re-resolved
-                              when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
-                                description: |-
-                                  How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                  addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
                                 type: string
                               host:
-                                description: DNS name to resolve.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
                               port:
-                                description: |-
-                                  Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                  port.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
-                                description: |-
-                                  Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                  backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                  names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
                                 type: string
                               refresh:
-                                description: |-
-                                  Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                  to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -15190,19 +13279,14 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
-                                description: Name of the Service.
                                 maxLength: 63
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               namespace:
-                                description: |-
-                                  Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                  allow access with the `sidecar.io/export-to` annotation.
                                 maxLength: 63
                                 minLength: 1
                                 nullable: true
@@ -15212,8 +13296,6 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: Number or name of the Service port (not
-                                  the target port).
                                 maxLength: 63
                                 maximum: 65535
                                 minimum: 1
@@ -15225,9 +13307,6 @@ spec:
                             - port
                             type: object
                           weight:
-                            description: |-
-                              Weight of each backend from this source, relative to the other backends of the site. A backend with
-                              weight 0 gets no new requests, but finishes those in flight. Default: 1.
                             maximum: 1000
                             minimum: 0
                             type: integer
@@ -15242,8 +13321,7 @@ spec:
                       x-kubernetes-list-type: atomic
                     balance:
                       description: 'Load balancing algorithm for client sessions.
-                        LeastConnections treats each session as a connection. Default:
-                        LeastConnections.'
+                        Default: LeastConnections.'
                       enum:
                       - LeastConnections
                       - TwoChoices
@@ -15252,37 +13330,34 @@ spec:
                       - SourceHash
                       type: string
                     health:
-                      description: |-
-                        Active health checks for each backend: a datagram, or a TCP or HTTP check on `port`. Disabled by
-                        default. UDP alone does not reveal whether a server is listening.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            tls:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              tls:
+                                not: {}
+                      description: 'Active health checks for each backend: a datagram,
+                        or a TCP or HTTP check on `port`. Fields as in spec.tcp.health.'
                       nullable: true
                       properties:
                         enabled:
-                          description: |-
-                            Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
-                            connects (see outlierDetection). Default: true.
                           type: boolean
                         healthyThreshold:
-                          description: 'Number of consecutive successful checks that
-                            mark a backend up. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
                         http:
-                          description: |-
-                            Sends an HTTP GET, often to another port. For example, CockroachDB reports draining at
-                            `/health?ready=1`, which a TCP connect check cannot detect.
                           nullable: true
                           properties:
                             expectedStatuses:
-                              description: 'Status codes that count as healthy, each
-                                a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: A status code such as 200, or a range
-                                  such as 200-299.
                                 maxLength: 7
                                 maximum: 599
                                 minimum: 100
@@ -15298,15 +13373,12 @@ spec:
                                 rule: self.all(entry, [entry].all(range, string(range).size()
                                   < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                             host:
-                              description: Host header. Defaults to the backend's
-                                address.
                               maxLength: 259
                               minLength: 1
                               nullable: true
                               pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
                               type: string
                             path:
-                              description: Path to request.
                               maxLength: 1024
                               minLength: 1
                               pattern: ^/[!-~]*$
@@ -15315,72 +13387,47 @@ spec:
                           - path
                           type: object
                         interval:
-                          description: 'Interval between checks of a backend. Default:
-                            5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         jitterPercent:
-                          description: 'Random jitter as a percentage of the interval,
-                            to spread out checks from many sidecars. Default: 10.'
                           maximum: 100
                           minimum: 0
                           type: integer
                         mysql:
-                          description: |-
-                            Logs in to a MySQL or MariaDB server. Use this instead of a TCP connect, because these servers block
-                            hosts that connect without logging in.
                           nullable: true
                           properties:
                             user:
-                              description: |-
-                                User to log in as. Create this user with no password and no privileges, or the server will log every
-                                check. Default: sidecar.
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
-                          description: |-
-                            Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. This
-                            prevents an outage when load makes all checks fail. Backends in the wrong role are never used. Default: true.
                           type: boolean
                         port:
-                          description: Port to send checks to. Defaults to the backend's
-                            port.
                           maximum: 65535
                           minimum: 1
                           nullable: true
                           type: integer
                         postgres:
-                          description: |-
-                            Checks that a PostgreSQL server accepts sessions, and optionally its role. Passwords use SCRAM or MD5,
-                            or cleartext only over TLS.
                           nullable: true
                           properties:
                             database:
-                              description: Database to connect to. Defaults to the
-                                user name.
                               maxLength: 128
                               minLength: 1
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
-                              description: Secret with the password. Changes take
-                                effect within about a minute.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -15389,9 +13436,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Logs in and requires this role. Primary accepts writes; Replica is in recovery and read-only. A server
-                                in another role gets no traffic, even if it is the only one.
                               enum:
                               - Primary
                               - Replica
@@ -15399,33 +13443,23 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: 'User to log in as. The user requires only
-                                the CONNECT privilege. Default: sidecar.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
-                          description: |-
-                            Checks that a Redis server responds, and optionally its role. The password is sent in cleartext, so
-                            use TLS on untrusted networks.
                           nullable: true
                           properties:
                             passwordSecret:
-                              description: Secret with the password. Changes take
-                                effect within about a minute.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password.
-                                    A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -15434,9 +13468,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Requires this role, as reported by ROLE. Master accepts writes; Replica replicates from a master. A
-                                server in another role gets no traffic, even if it is the only one.
                               enum:
                               - Master
                               - Replica
@@ -15444,7 +13475,6 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               minLength: 1
                               nullable: true
@@ -15455,30 +13485,21 @@ spec:
                           - message: user needs passwordSecret
                             rule: '!has(self.user) || has(self.passwordSecret)'
                         timeout:
-                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         tls:
-                          description: |-
-                            TLS settings for the check, overriding backendTls. Use them when the application, not the sidecar,
-                            originates TLS. PostgreSQL checks negotiate TLS with SSLRequest.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to
-                                verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM
-                                    certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -15487,12 +13508,9 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with
-                                a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -15501,18 +13519,10 @@ spec:
                               - name
                               type: object
                             identity:
-                              description: |-
-                                Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                only in a site's `tls` and a TCP listener's backendTls.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: |-
-                                    ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                    in the Services' namespaces. Required for `addresses` and `dns` backends.
                                   items:
-                                    description: A ServiceAccount as NAMESPACE/NAME,
-                                      such as shop/web, or shop/* for a whole namespace.
                                     maxLength: 317
                                     pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                     type: string
@@ -15523,26 +13533,18 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone
-                                on the path can read and modify traffic. For testing
-                                only. Default: false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: |-
-                                Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -15562,31 +13564,24 @@ spec:
                               has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                               ? self.insecureSkipVerify : false))'
                         udp:
-                          description: Sends a datagram and waits for a reply. Only
-                            for UDP listeners.
                           nullable: true
                           properties:
                             expect:
-                              description: Expected reply prefix, as text. If neither
-                                `expect` nor `expectHex` is set, any reply passes.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
-                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
-                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
-                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -15599,9 +13594,6 @@ spec:
                               one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
-                          description: |-
-                            Number of consecutive failed checks that mark a backend down. With 1, detection takes at most
-                            `interval` plus `timeout`. Default: 1.
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -15622,10 +13614,8 @@ spec:
                           tls.identity'
                         rule: '!has(self.tls) || !has(self.tls.identity)'
                     hostnames:
-                      description: |-
-                        Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
-                        resolves to this listener, so its other ports work only if other listeners serve them. Use one
-                        listener per name.
+                      description: Intercepts traffic to an external host such as
+                        `db.example.com` on `port`.
                       items:
                         maxLength: 253
                         minLength: 1
@@ -15643,8 +13633,7 @@ spec:
                           be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     maxSessions:
-                      description: 'Maximum concurrent sessions. At the limit, each
-                        new session evicts the longest-idle one. Default: 16384.'
+                      description: 'Maximum concurrent sessions. Default: 16384.'
                       maximum: 1048576
                       minimum: 1
                       type: integer
@@ -15655,28 +13644,22 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     port:
-                      description: Port to listen on. In a policy, omit it if `service`
-                        is set.
+                      description: Port to listen on.
                       maximum: 65535
                       minimum: 1
                       type: integer
                     service:
-                      description: |-
-                        Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
-                        change. Omit `address` and `port`. The Service's other ports are passed through. Requires
-                        `injection.mode` to resolve to `Native`, and affects only new pods.
+                      description: 'Intercepts traffic to a Service: its DNS names
+                        resolve to this listener, so application URLs need not change.
+                        Fields as in spec.http.service.'
                       nullable: true
                       properties:
                         name:
-                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: |-
-                            Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                            allow access with the `sidecar.io/export-to` annotation.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -15686,8 +13669,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Number or name of the Service port (not the
-                            target port).
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -15708,26 +13689,15 @@ spec:
                       - message: sessionTimeout must be longer than zero
                         rule: self.matches('[1-9]')
                     sites:
-                      description: |-
-                        Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
-                        sessions. Set `health` too, so that the sidecar can tell when a site is down.
+                      description: Sites in failover order, instead of `backends`.
+                        Fields as in spec.tcp.sites.
                       items:
-                        description: A group of backends in the failover order of
-                          a TCP or UDP listener.
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
                             items:
-                              description: A source of backends. Exactly one of `service`,
-                                `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges
-                                    such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path.
-                                      {1...4} is a range, so 10.9.0.{1...4}:9000 expands
-                                      to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -15776,44 +13746,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved
-                                    when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535
                                       minimum: 1
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -15827,19 +13780,14 @@ spec:
                                     rule: has(self.port) != (has(self.record) && self.record
                                       == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -15849,8 +13797,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port
-                                        (not the target port).
                                       maxLength: 63
                                       maximum: 65535
                                       minimum: 1
@@ -15862,9 +13808,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000
                                   minimum: 0
                                   type: integer
@@ -15879,7 +13822,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           name:
-                            description: Name of the site in logs and metrics.
                             maxLength: 63
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -15899,9 +13841,8 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     trafficDistribution:
-                      description: |-
-                        Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
-                        PreferSameZone always prefers them, and None ignores zones. Default: Auto.
+                      description: 'Whether to prefer backends in the pod''s zone.
+                        Default: Auto.'
                       enum:
                       - Auto
                       - PreferSameZone
@@ -16030,45 +13971,23 @@ spec:
             properties:
               conditions:
                 default: []
-                description: |-
-                  Accepted, ResolvedRefs, Programmed and Ready are always present. Healthy, Enforced and Replaced appear
-                  only when not True, Conflicted only when True, and MutualTLS only with a mesh. Messages suggest a fix.
+                description: Accepted, ResolvedRefs, Programmed and Ready are always
+                  present. See the policy reference.
                 items:
-                  description: Condition contains details for one aspect of the current
-                    state of this API Resource.
                   properties:
                     lastTransitionTime:
-                      description: lastTransitionTime is the last time the condition
-                        transitioned from one status to another. This should be when
-                        the underlying condition changed.  If that is not known, then
-                        using the time when the API field changed is acceptable.
                       format: date-time
                       type: string
                     message:
-                      description: message is a human readable message indicating
-                        details about the transition. This may be an empty string.
                       type: string
                     observedGeneration:
-                      description: observedGeneration represents the .metadata.generation
-                        that the condition was set based upon. For instance, if .metadata.generation
-                        is currently 12, but the .status.conditions[x].observedGeneration
-                        is 9, the condition is out of date with respect to the current
-                        state of the instance.
                       format: int64
                       type: integer
                     reason:
-                      description: reason contains a programmatic identifier indicating
-                        the reason for the condition's last transition. Producers
-                        of specific condition types may define expected values and
-                        meanings for this field, and whether the values are considered
-                        a guaranteed API. The value should be a CamelCase string.
-                        This field may not be empty.
                       type: string
                     status:
-                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
-                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -16097,9 +14016,8 @@ spec:
                 description: Counts of the pods that this policy applies to.
                 properties:
                   behind:
-                    description: |-
-                      Matched pods whose sidecar container is up to date but is not running the current configuration. See
-                      the Programmed condition.
+                    description: Matched pods whose sidecar container is up to date
+                      but is not running the current configuration.
                     minimum: 0
                     type: integer
                   current:
@@ -16115,45 +14033,35 @@ spec:
                     type: integer
                   missed:
                     default: 0
-                    description: |-
-                      Matched pods that have no sidecar, because they were created before opting in or while injection was
-                      off. Restart them to get one.
+                    description: Matched pods that have no sidecar, because they were
+                      created before opting in or while injection was off.
                     minimum: 0
                     type: integer
                   outdated:
                     default: 0
                     description: Matched pods whose sidecar differs from that of new
-                      pods. Restart them to update.
+                      pods.
                     minimum: 0
                     type: integer
                   unknown:
-                    description: |-
-                      Pods whose sidecar is unreachable or has not reported yet. They are included in `current` because
-                      their annotations are up to date.
+                    description: Pods whose sidecar is unreachable or has not reported
+                      yet.
                     minimum: 0
                     type: integer
                 type: object
               replacements:
-                description: |-
-                  Pods that are being replaced or cannot be replaced. Reported only if injection.onMissed or
-                  injection.onChange is `Restart`.
+                description: Pods that are being replaced or cannot be replaced. See
+                  the policy reference.
                 items:
-                  description: An attempt to replace a pod whose sidecar does not
-                    match the policy.
                   properties:
                     controller:
-                      description: Reference to the controller, used to read its desired
-                        replica count.
                       nullable: true
                       properties:
                         apiVersion:
-                          description: API version of the object.
                           type: string
                         kind:
-                          description: Kind of the object.
                           type: string
                         name:
-                          description: Name of the object.
                           type: string
                       required:
                       - apiVersion
@@ -16161,49 +14069,31 @@ spec:
                       - name
                       type: object
                     different:
-                      description: Number of the owning controller's pods that did
-                        not match the policy.
                       minimum: 0
                       type: integer
                     generation:
-                      description: Generation of the policy.
                       format: int64
                       type: integer
                     message:
-                      description: The problem and a suggested fix.
                       nullable: true
                       type: string
                     namespace:
-                      description: Namespace of the pod.
                       type: string
                     owner:
-                      description: UID of the controller that replaces the pod. Empty
-                        if there is none.
                       type: string
                     pod:
-                      description: Name of the pod.
                       type: string
                     pods:
-                      description: Number of pods that the owning controller had.
                       minimum: 0
                       type: integer
                     revision:
-                      description: Revision of the controller's pod template, if its
-                        pods have one.
                       type: string
                     shape:
-                      description: Hash of the sidecar template expected in new pods.
                       type: string
                     since:
-                      description: When this state was entered.
                       format: date-time
                       type: string
                     state:
-                      description: |-
-                        Evicting: the pod was evicted, and further evictions wait until its replacement is ready. Refused: the
-                        API server denied the eviction for now. Unfit: a replacement would not help or would not be created.
-                        Unchanged: the replacement had the same sidecar. Bare: it had no sidecar. After Unchanged or Bare, the
-                        owner's pods are skipped. Late: no replacement became ready in time.
                       enum:
                       - Unchanged
                       - Bare
@@ -16213,7 +14103,6 @@ spec:
                       - Evicting
                       type: string
                     uid:
-                      description: UID of the pod.
                       type: string
                   required:
                   - different
@@ -16235,30 +14124,21 @@ spec:
                 x-kubernetes-list-type: map
               rollout:
                 description: Status of the image rollout, if injection.rollout is
-                  set.
+                  set. See the policy reference.
                 nullable: true
                 properties:
                   completedSince:
-                    description: |-
-                      Start time of a canary sidecar whose pod has completed. It still counts toward `rollout.window`, even
-                      after the pod is deleted.
                     format: date-time
                     nullable: true
                     type: string
                   failed:
-                    description: The pod whose sidecar failed, and the reason.
                     nullable: true
                     type: string
                   nextImage:
-                    description: Image being rolled out, or whose rollout was halted.
                     nullable: true
                     type: string
                   phase:
                     default: Stable
-                    description: |-
-                      Stable: no rollout is in progress. Canary: some new pods get the next image. Approving: the canary
-                      period is over, and the rollout waits for approvedImage. Halted: a canary sidecar failed, and no more
-                      pods get the image.
                     enum:
                     - Stable
                     - Canary
@@ -16266,13 +14146,11 @@ spec:
                     - Halted
                     type: string
                   since:
-                    description: Start time of a running canary sidecar.
                     format: date-time
                     nullable: true
                     type: string
                   stableImage:
                     default: ""
-                    description: Image for all new pods other than canaries.
                     type: string
                 type: object
             type: object

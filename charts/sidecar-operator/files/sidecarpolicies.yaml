@@ -45,15 +45,44 @@ spec:
         description: 'Injects and configures a sidecar in the pods of this namespace that are annotated sidecar.io/inject: "true".'
         properties:
           spec:
+            allOf:
+            - anyOf:
+              - properties:
+                  capture:
+                    enum:
+                    - 'any but empty: set or remove this key'
+              - not:
+                  properties:
+                    capture:
+                      not: {}
+            - anyOf:
+              - properties:
+                  mesh:
+                    enum:
+                    - 'any but empty: set or remove this key'
+              - not:
+                  properties:
+                    mesh:
+                      not: {}
             description: Configures the sidecar for opted-in pods in this namespace.
             properties:
               awsCredentials:
+                allOf:
+                - anyOf:
+                  - properties:
+                      sessionPolicy:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        sessionPolicy:
+                          not: {}
                 description: Temporary AWS or MinIO credentials for the pod's containers, instead of static secrets.
                 nullable: true
                 properties:
                   audience:
                     default: sts.amazonaws.com
-                    description: Audience of the pod's ServiceAccount token. The IAM role must trust this audience.
+                    description: Audience of the pod's ServiceAccount token.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -63,13 +92,11 @@ spec:
                     properties:
                       key:
                         default: ca.crt
-                        description: Key in the Secret that holds the PEM certificates.
                         maxLength: 253
                         minLength: 1
                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                         type: string
                       name:
-                        description: Name of the Secret.
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -79,42 +106,32 @@ spec:
                     type: object
                   duration:
                     default: 1h
-                    description: |-
-                      Lifetime of the credentials, from 15m to 12h. They are renewed when three quarters of this time have
-                      passed.
+                    description: Lifetime of the credentials, from 15m to 12h.
                     maxLength: 32
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   region:
-                    description: |-
-                      Region of the application, such as `eu-central-1`, which selects the STS endpoint. In a pod,
-                      containers that set no region receive it as `AWS_REGION` and `AWS_DEFAULT_REGION`.
+                    description: Region of the application, such as `eu-central-1`, which selects the STS endpoint.
                     maxLength: 64
                     minLength: 1
                     nullable: true
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   roleArn:
-                    description: |-
-                      Role to assume, such as `arn:aws:iam::123456789012:role/orders`. Required by AWS, and by MinIO only if
-                      it uses a role policy.
+                    description: Role to assume, such as `arn:aws:iam::123456789012:role/orders`.
                     maxLength: 2048
                     minLength: 20
                     nullable: true
                     pattern: ^arn:[-a-z0-9]+:[a-z0-9]+:[-a-z0-9]*:[0-9]*:role/[-A-Za-z0-9+=,.@_/]+$
                     type: string
                   sessionPolicy:
-                    description: |-
-                      JSON session policy that further restricts the role. The application gets only the permissions that
-                      both allow.
+                    description: JSON session policy that further restricts the role.
                     maxLength: 2048
                     minLength: 1
                     nullable: true
                     type: string
                   sts:
-                    description: |-
-                      URL of the STS that exchanges the pod's token for credentials, such as a VPC endpoint or MinIO.
-                      Defaults to the endpoint for `region` in the role's partition.
+                    description: URL of the STS that exchanges the pod's token for credentials, such as a VPC endpoint or MinIO. Defaults to the endpoint for `region` in the role's partition.
                     maxLength: 2048
                     nullable: true
                     pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
@@ -124,33 +141,25 @@ spec:
                 - message: duration must be from 15m to 12h
                   rule: duration(self.duration) >= duration('15m') && duration(self.duration) <= duration('12h')
               capture:
-                description: |-
-                  How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file.
-                  Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses
-                  an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
+                description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect
+                nullable: true
                 type: string
               combine:
-                description: |-
-                  Adds this policy's listeners to selected pods whose sidecar is configured by another policy. On
-                  conflict, the other policy's listener wins. If every policy that selects a pod sets `combine`, the
-                  first one is the main policy.
+                description: Adds this policy's listeners to selected pods whose sidecar is configured by another policy. On conflict, the other policy's listener wins. If every policy that selects a pod sets `combine`, the first one is the main policy.
                 type: boolean
               files:
                 description: Configuration files that the sidecar keeps up to date, for applications that only read files.
                 nullable: true
                 properties:
                   items:
-                    description: |-
-                      The files to manage. Changes apply to running pods. However, a newly referenced ConfigMap, Secret or
-                      key is mounted only in new pods.
+                    description: The files to manage.
                     items:
-                      description: A managed file. Exactly one of `key`, `configMap`, `secret` and `template` must be set.
                       properties:
                         check:
-                          description: Format to validate the content against. Invalid content is rejected. Defaults to no validation.
+                          description: Format to validate the content against. Defaults to no validation.
                           enum:
                           - Json
                           - Yaml
@@ -163,13 +172,11 @@ spec:
                           nullable: true
                           properties:
                             key:
-                              description: Key that holds the content.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -179,7 +186,7 @@ spec:
                           - name
                           type: object
                         key:
-                          description: Key in the key-value store that holds the content. Any sidecar that shares the store can write it.
+                          description: Key in the key-value store that holds the content.
                           maxLength: 1024
                           minLength: 1
                           nullable: true
@@ -188,7 +195,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum content size. Larger content is rejected. Default: 1Mi.'
+                          description: 'Maximum content size. Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -196,26 +203,18 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         mode:
-                          description: |-
-                            File permissions, as a quoted string. Defaults to `"0644"`. In a pod, a mode that is not
-                            world-readable, such as `"0640"`, requires a `securityContext.fsGroup` that the application belongs
-                            to.
+                          description: File permissions, as a quoted string. Defaults to `"0644"`.
                           maxLength: 4
                           nullable: true
                           pattern: ^0[4-7][0-7]{2}$
                           type: string
                         path:
-                          description: |-
-                            Path of the file, relative to `mountPath` in a policy or `directory` in a configuration file. A
-                            trailing slash makes it a directory, with one file for each key-value store key that starts with
-                            `key`.
+                          description: Path of the file, relative to `mountPath` in a policy or `directory` in a configuration file.
                           maxLength: 200
                           pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
                           type: string
                         reload:
-                          description: |-
-                            How to notify the application when the file changes: by HTTP request or signal. If unset, the
-                            application must detect changes itself.
+                          description: 'How to notify the application when the file changes: by HTTP request or signal.'
                           nullable: true
                           properties:
                             method:
@@ -233,9 +232,7 @@ spec:
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
-                              description: |-
-                                Port on 127.0.0.1 to send the reload request to. The request is retried a few times until it gets a
-                                2xx status.
+                              description: Port on 127.0.0.1 to send the reload request to.
                               maximum: 65535.0
                               minimum: 1.0
                               nullable: true
@@ -247,9 +244,7 @@ spec:
                               nullable: true
                               type: string
                             signal:
-                              description: |-
-                                Signal to send. The process must run as the sidecar's user, which is 65532 in the sidecar image. A pod
-                                also requires `shareProcessNamespace: true`.
+                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -258,9 +253,7 @@ spec:
                               nullable: true
                               type: string
                             timeout:
-                              description: |-
-                                Timeout for the request, at least 1s. Defaults to `30s`. A timed-out request is not retried, since the
-                                application may still be loading.
+                              description: Timeout for the request, at least 1s. Defaults to `30s`.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -270,19 +263,15 @@ spec:
                           - message: either port and path, or signal and process are required
                             rule: has(self.port) != has(self.signal) && has(self.port) == has(self.path) && has(self.signal) == has(self.process)
                         secret:
-                          description: |-
-                            Key of a Secret in the policy's namespace. The file stays in memory and is never written to the node's
-                            disk.
+                          description: Key of a Secret in the policy's namespace.
                           nullable: true
                           properties:
                             key:
-                              description: Key that holds the content.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the ConfigMap or Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -296,35 +285,29 @@ spec:
                           nullable: true
                           properties:
                             quietPeriod:
-                              description: |-
-                                Delays an update until no value has changed for this long, so that related changes take effect
-                                together. If values keep changing, the delay ends after four times this period. Disabled by default.
+                              description: Delays an update until no value has changed for this long, so that related changes take effect together.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             text:
-                              description: Jinja template. `{{ name }}` inserts a value, and `{{ (name | from_json).field }}` one of its fields.
+                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
-                              description: Template variables. The file is not updated while a variable without a `default` is missing.
+                              description: Template variables. See the policy reference.
                               items:
-                                description: A template variable. Exactly one source must be set.
                                 properties:
                                   configMap:
-                                    description: Key of a ConfigMap in the policy's namespace.
                                     nullable: true
                                     properties:
                                       key:
-                                        description: Key that holds the content.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
-                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -334,42 +317,33 @@ spec:
                                     - name
                                     type: object
                                   default:
-                                    description: Value to use while the source does not exist.
                                     maxLength: 65536
                                     nullable: true
                                     type: string
                                   key:
-                                    description: Key in the key-value store that holds the value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   name:
-                                    description: Variable name in the template.
                                     maxLength: 63
                                     minLength: 1
                                     pattern: ^[A-Za-z_][A-Za-z0-9_]*$
                                     type: string
                                   prefix:
-                                    description: Key prefix in the key-value store. The variable is a sorted map from the rest of each key to its value.
                                     maxLength: 1024
                                     minLength: 1
                                     nullable: true
                                     type: string
                                   secret:
-                                    description: |-
-                                      Key of a Secret in the policy's namespace. The file stays in memory and is never written to the node's
-                                      disk.
                                     nullable: true
                                     properties:
                                       key:
-                                        description: Key that holds the content.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                         type: string
                                       name:
-                                        description: Name of the ConfigMap or Secret.
                                         maxLength: 253
                                         minLength: 1
                                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -420,9 +394,7 @@ spec:
                     type: string
                   startTimeout:
                     default: 30s
-                    description: |-
-                      How long startup waits for missing files; `0s` disables waiting. After that, the application starts
-                      without them and the sidecar reports them as missing.
+                    description: How long startup waits for missing files; `0s` disables waiting.
                     maxLength: 32
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
@@ -441,38 +413,75 @@ spec:
                 default: []
                 description: HTTP listeners that the sidecar opens for the application.
                 items:
-                  description: A local address on which the sidecar accepts HTTP requests, and the sites that serve them.
+                  allOf:
+                  - anyOf:
+                    - properties:
+                        authentication:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          authentication:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        maxBodySize:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          maxBodySize:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        rateLimits:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          rateLimits:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        tls:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          tls:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        trustedProxies:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          trustedProxies:
+                            not: {}
                   properties:
                     accessLog:
-                      description: Logs one line per request to standard output. Disabled by default.
+                      description: Logs one line per request to standard output.
                       nullable: true
                       properties:
                         errorsOnly:
-                          description: |-
-                            Logs only failures: a status of 400 or above, a missing or truncated response, or a failed check. If
-                            `statuses` is set, both filters apply.
+                          description: 'Logs only failures: a status of 400 or above, a missing or truncated response, or a failed check.'
                           type: boolean
                         format:
-                          description: |-
-                            Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                            have the same fields. Default: Json.
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         of:
-                          description: |-
-                            Events to log: requests, health checks or both. Health check entries have `kind: Check` and no client.
-                            Defaults to `Requests`.
+                          description: 'Events to log: requests, health checks or both. Defaults to `Requests`.'
                           enum:
                           - Requests
                           - Checks
                           - All
                           type: string
                         redact:
-                          description: |-
-                            Additional query parameters to redact, matched case-insensitively. Signatures, credentials, tokens,
-                            keys and passwords are always redacted.
+                          description: Additional query parameters to redact, matched case-insensitively.
                           items:
                             maxLength: 64
                             minLength: 1
@@ -481,21 +490,16 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         sampleOneIn:
-                          description: |-
-                            Logs one in this many requests, chosen at random. Health checks, local replies, and requests with no
-                            response or a status of 500 or above are always logged. Default: 1.
+                          description: 'Logs one in this many requests, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
                         statuses:
-                          description: |-
-                            Logs only requests whose status matches one of these codes or ranges, such as `500-599`. This excludes
-                            requests without a response. Defaults to all requests.
+                          description: Logs only requests whose status matches one of these codes or ranges, such as `500-599`. Defaults to all requests.
                           items:
                             anyOf:
                             - {}
                             - {}
-                            description: A status code such as 200, or a range such as 200-299.
                             maxLength: 7
                             maximum: 599.0
                             minimum: 100.0
@@ -509,38 +513,56 @@ spec:
                             rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                       type: object
                     address:
-                      description: |-
-                        Address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
-                        also serves remote clients. `unix:/path` is a Unix socket; in a policy, it must be under one of
-                        `injection.volumeMounts`. Default: 127.0.0.1.
+                      description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
                       type: string
                     authentication:
-                      description: Authenticates and authorizes clients. If unset, all clients are allowed.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            allow:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              allow:
+                                not: {}
+                      description: Authenticates and authorizes clients.
                       nullable: true
                       properties:
                         allow:
-                          description: |-
-                            Authorization rules. To be allowed, an authenticated client must match at least one rule. Defaults to
-                            all authenticated clients.
+                          description: Authorization rules. Defaults to all authenticated clients.
                           items:
-                            description: Allows clients that match one of the names and all of the claims.
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  claims:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    claims:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  names:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    names:
+                                      not: {}
                             properties:
                               claims:
-                                description: Claims that must all match. Clients without a token never match.
+                                description: Claims that must all match. See the policy reference.
                                 items:
-                                  description: A claim that the token must have.
                                   properties:
                                     claim:
-                                      description: Claim name, such as `groups`. `a.b` selects a nested claim unless a claim has that exact name.
                                       maxLength: 256
                                       minLength: 1
                                       type: string
                                     values:
-                                      description: |-
-                                        The claim must equal one of these values, or be a list that contains one. `scope` and `scp` may be
-                                        space-separated. A leading or trailing `*` is a wildcard, as in `*@example.com`.
                                       items:
                                         maxLength: 512
                                         minLength: 1
@@ -554,18 +576,17 @@ spec:
                                   - values
                                   type: object
                                 maxItems: 8
+                                nullable: true
                                 type: array
                                 x-kubernetes-list-type: atomic
                               names:
-                                description: |-
-                                  Client names to allow: API key or Basic user names, token subjects (`sub`), or certificate common
-                                  names, DNS names, URIs and email addresses. A leading or trailing `*` is a wildcard, as in
-                                  `spiffe://example.org/ns/analytics/*`. Defaults to any name.
+                                description: 'Client names to allow: API key or Basic user names, token subjects (`sub`), or certificate common names, DNS names, URIs and email addresses. Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
                                   type: string
                                 maxItems: 64
+                                nullable: true
                                 type: array
                                 x-kubernetes-list-type: atomic
                             type: object
@@ -573,6 +594,7 @@ spec:
                             - message: names or claims are required
                               rule: (has(self.names) && size(self.names) > 0) || (has(self.claims) && size(self.claims) > 0)
                           maxItems: 16
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         apiKeys:
@@ -580,24 +602,20 @@ spec:
                           nullable: true
                           properties:
                             header:
-                              description: 'Header that carries the API key. In the Authorization header, a `Bearer` prefix is allowed. Default: X-Api-Key.'
+                              description: 'Header that carries the API key. Default: X-Api-Key.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             secret:
-                              description: |-
-                                Secret with one client per line: a name, a space, and an API key of at least 16 characters. Changes
-                                take effect within about a minute.
+                              description: 'Secret with one client per line: a name, a space, and an API key of at least 16 characters.'
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the API keys. Default: keys.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -613,18 +631,14 @@ spec:
                           nullable: true
                           properties:
                             secret:
-                              description: |-
-                                Secret in `htpasswd -B` format, with one user per line: a name, a colon, and a bcrypt password hash.
-                                Changes take effect within about a minute.
+                              description: 'Secret in `htpasswd -B` format, with one user per line: a name, a colon, and a bcrypt password hash.'
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the htpasswd data. Default: auth.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -636,18 +650,14 @@ spec:
                           - secret
                           type: object
                         clientCertificates:
-                          description: |-
-                            Authenticates clients by a certificate verified against the listener's `tls.clientCa`, or by their
-                            identity if the listener sets `tls.identity`. Default: false.
+                          description: 'Authenticates clients by a certificate verified against the listener''s `tls.clientCa`, or by their identity if the listener sets `tls.identity`. Default: false.'
                           type: boolean
                         external:
                           description: Sends requests that no other method authenticated to an external service.
                           nullable: true
                           properties:
                             responseHeaders:
-                              description: |-
-                                Response headers to copy from the service to the backend request. Client headers with these names are
-                                always removed. The first header identifies the client for rate limits and traffic splits.
+                              description: Response headers to copy from the service to the backend request.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -657,28 +667,23 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             timeout:
-                              description: 'Timeout for the service''s response, at most 1m. Requests get 503 if it expires. Default: 5s.'
+                              description: 'Timeout for the service''s response, at most 1m. Default: 5s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: |-
-                                TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                image).
+                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -687,11 +692,9 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -700,17 +703,10 @@ spec:
                                   - name
                                   type: object
                                 identity:
-                                  description: |-
-                                    Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                    only in a site's `tls` and a TCP listener's backendTls.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: |-
-                                        ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                        in the Services' namespaces. Required for `addresses` and `dns` backends.
                                       items:
-                                        description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                         maxLength: 317
                                         pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                         type: string
@@ -721,24 +717,18 @@ spec:
                                       x-kubernetes-list-type: atomic
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. For testing only. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: |-
-                                    Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                    `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -773,7 +763,6 @@ spec:
                             algorithms:
                               description: Accepted signature algorithms. Defaults to all supported algorithms.
                               items:
-                                description: The supported asymmetric signature algorithms.
                                 enum:
                                 - RS256
                                 - RS384
@@ -790,7 +779,7 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             audiences:
-                              description: Accepted values of the token's `aud` claim. If unset, only tokens without an audience are valid.
+                              description: Accepted values of the token's `aud` claim.
                               items:
                                 maxLength: 512
                                 minLength: 1
@@ -799,15 +788,11 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             claimHeaders:
-                              description: Claims to forward to the backend as headers. Client headers with these names are always removed.
+                              description: Claims to forward to the backend as headers.
                               items:
-                                description: A claim and the header that forwards it to the backend.
                                 properties:
                                   claim:
-                                    description: |-
-                                      Claim name, such as `sub`. `a.b` selects a nested claim unless a claim has that exact name. Strings,
-                                      numbers, booleans and lists of them (comma-separated) are forwarded. If the claim is missing, no
-                                      header is set.
+                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
@@ -828,9 +813,7 @@ spec:
                               description: 'Whether to forward the token to the backend. Default: true.'
                               type: boolean
                             header:
-                              description: |-
-                                Header that carries the token. The `Bearer` prefix is required in the Authorization header and
-                                optional in other headers. Default: Authorization.
+                              description: 'Header that carries the token. Default: Authorization.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -841,25 +824,21 @@ spec:
                               minLength: 1
                               type: string
                             jwks:
-                              description: The issuer's signing keys.
+                              description: The issuer's signing keys. See the policy reference.
                               properties:
                                 refresh:
-                                  description: 'Interval between fetches of `url`, from 10s to 24h. Default: 5m.'
                                   maxLength: 32
                                   pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                   type: string
                                 secret:
-                                  description: Secret with the key set. Changes take effect within about a minute.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the JSON key set. Default: jwks.json.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -868,23 +847,17 @@ spec:
                                   - name
                                   type: object
                                 tls:
-                                  description: |-
-                                    TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                    image).
                                   nullable: true
                                   properties:
                                     caSecret:
-                                      description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                       nullable: true
                                       properties:
                                         key:
-                                          description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                           type: string
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -893,11 +866,9 @@ spec:
                                       - name
                                       type: object
                                     clientCertificateSecret:
-                                      description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                       nullable: true
                                       properties:
                                         name:
-                                          description: Name of the Secret.
                                           maxLength: 253
                                           minLength: 1
                                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -906,17 +877,10 @@ spec:
                                       - name
                                       type: object
                                     identity:
-                                      description: |-
-                                        Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                        only in a site's `tls` and a TCP listener's backendTls.
                                       nullable: true
                                       properties:
                                         accounts:
-                                          description: |-
-                                            ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                            in the Services' namespaces. Required for `addresses` and `dns` backends.
                                           items:
-                                            description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                             maxLength: 317
                                             pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                             type: string
@@ -927,24 +891,18 @@ spec:
                                           x-kubernetes-list-type: atomic
                                       type: object
                                     insecureSkipVerify:
-                                      description: 'Disables server verification, so anyone on the path can read and modify traffic. For testing only. Default: false.'
                                       type: boolean
                                     maxVersion:
-                                      description: Maximum TLS version. Defaults to `TLSv1.3`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     minVersion:
-                                      description: Minimum TLS version. Defaults to `TLSv1.2`.
                                       enum:
                                       - TLSv1.2
                                       - TLSv1.3
                                       type: string
                                     serverName:
-                                      description: |-
-                                        Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                        `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -958,10 +916,6 @@ spec:
                                   - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                                     rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                                 url:
-                                  description: |-
-                                    URL of the key set. It is fetched at startup, every `refresh`, and at most every 10s when a token has
-                                    an unknown key ID. Requests with a token get 503 until the first fetch succeeds. If later fetches
-                                    fail, the last valid set is kept indefinitely.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
@@ -977,7 +931,7 @@ spec:
                               - message: refresh must be 10s to 24h
                                 rule: 'duration((has(self.refresh) ? self.refresh : ''5m'')) >= duration(''10s'') && duration((has(self.refresh) ? self.refresh : ''5m'')) <= duration(''24h'')'
                             leeway:
-                              description: 'Allowed clock skew between the issuer and the sidecar. At most 10m. Default: 30s.'
+                              description: 'Allowed clock skew between the issuer and the sidecar. Default: 30s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
@@ -1003,17 +957,14 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             authorizationParameters:
-                              description: Additional parameters of the authorization request, such as `prompt` or `audience`.
+                              description: Additional parameters of the authorization request, such as `prompt` or `audience`. See the policy reference.
                               items:
-                                description: A query parameter of the authorization request.
                                 properties:
                                   name:
-                                    description: Name of the parameter. It must not be one that the sidecar sets, such as `scope` or `state`.
                                     maxLength: 64
                                     minLength: 1
                                     type: string
                                   value:
-                                    description: Value of the parameter, without URL encoding.
                                     maxLength: 1024
                                     type: string
                                 required:
@@ -1024,11 +975,10 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             bearerTokens:
-                              description: Accepts a JWT in Authorization in place of a session, with the same identity headers and `allow` rules.
+                              description: Accepts a JWT in Authorization in place of a session, with the same identity headers and `allow` rules. See the policy reference.
                               nullable: true
                               properties:
                                 audiences:
-                                  description: Audiences to accept in the issuer's tokens, in addition to the client ID.
                                   items:
                                     maxLength: 256
                                     minLength: 1
@@ -1037,17 +987,13 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 extraIssuers:
-                                  description: Other issuers whose tokens are accepted.
                                   items:
-                                    description: An additional issuer of bearer tokens.
                                     properties:
                                       audience:
-                                        description: Audience that the issuer's tokens must have.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       issuer:
-                                        description: Issuer URL. Its keys are located by discovery, or else at `/.well-known/jwks.json`.
                                         maxLength: 2048
                                         pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                         type: string
@@ -1060,22 +1006,14 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             claimHeaders:
-                              description: |-
-                                Claims to forward to the backend as headers, in addition to X-Forwarded-User (the `sub` claim),
-                                -Email, -Groups and -Preferred-Username. Client headers with these names are always removed.
+                              description: Claims to forward to the backend as headers, in addition to X-Forwarded-User (the `sub` claim), -Email, -Groups and -Preferred-Username. Fields as in spec.http.authentication.jwt.claimHeaders.
                               items:
-                                description: A claim and the header that forwards it to the backend.
                                 properties:
                                   claim:
-                                    description: |-
-                                      Claim name, such as `sub`. `a.b` selects a nested claim unless a claim has that exact name. Strings,
-                                      numbers, booleans and lists of them (comma-separated) are forwarded. If the claim is missing, no
-                                      header is set.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
-                                    description: Name of the header.
                                     maxLength: 128
                                     minLength: 1
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -1088,14 +1026,9 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             clientSecret:
-                              description: |-
-                                Secret with the keys `client-id`, `client-secret` and `cookie-secret`. The issuer assigns the first
-                                two. `cookie-secret` encrypts sessions and must be at least 16 characters long (`openssl rand -hex
-                                32`). To rotate it, add the new secret on a line above the old one. Changes take effect within about a
-                                minute.
+                              description: Secret with the keys `client-id`, `client-secret` and `cookie-secret`.
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1104,52 +1037,41 @@ spec:
                               - name
                               type: object
                             cookieDomain:
-                              description: |-
-                                Domain whose hosts share the session, such as example.com. Defaults to the host where the user logged
-                                in.
+                              description: Domain whose hosts share the session, such as example.com. Defaults to the host where the user logged in.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                               type: string
                             emailClaim:
-                              description: |-
-                                Claim that holds the user's email address. Headers and `allow` rules see it as `email`. Only the
-                                standard claim is checked against `email_verified`. Defaults to `email`.
+                              description: Claim that holds the user's email address. Defaults to `email`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             endpoints:
-                              description: |-
-                                Overrides the discovered endpoints, for an issuer that browsers and pods reach at different addresses.
-                                Discovery is skipped if `authorization`, `token` and `jwks` are all set.
+                              description: Overrides the discovered endpoints, for an issuer that browsers and pods reach at different addresses. See the policy reference.
                               properties:
                                 authorization:
-                                  description: Authorization endpoint, which browsers open to log in.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 endSession:
-                                  description: Logout endpoint, which browsers open to sign out.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 jwks:
-                                  description: Key set for verifying tokens, which the sidecar fetches.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 token:
-                                  description: Token endpoint, which the sidecar calls.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                                   type: string
                                 userInfo:
-                                  description: UserInfo endpoint, which the sidecar calls for claims that the ID token lacks.
                                   maxLength: 2048
                                   nullable: true
                                   pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
@@ -1162,17 +1084,13 @@ spec:
                               description: Forwards the ID token to the backend as a `Bearer` token in Authorization.
                               type: boolean
                             groupsClaim:
-                              description: |-
-                                Claim that holds the user's groups. Headers and `allow` rules see it as `groups`. `a.b` selects a
-                                nested claim. Defaults to `groups`.
+                              description: Claim that holds the user's groups. Defaults to `groups`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             issuer:
-                              description: |-
-                                Issuer URL, exactly as the issuer reports it. Used for discovery at
-                                `/.well-known/openid-configuration`.
+                              description: Issuer URL, exactly as the issuer reports it.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
@@ -1184,11 +1102,8 @@ spec:
                               pattern: ^(/[A-Za-z0-9._~-]+)+$
                               type: string
                             redirectHosts:
-                              description: |-
-                                Additional hosts allowed as redirect targets after login or sign-out. `*.example.com` matches
-                                subdomains. Append `:8443` for a specific port, or `:*` for any.
+                              description: Additional hosts allowed as redirect targets after login or sign-out.
                               items:
-                                description: A host such as a.example.com, *.example.com for subdomains, a.example.com:8443, or a.example.com:* for any port.
                                 maxLength: 253
                                 pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
                                 type: string
@@ -1196,25 +1111,19 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             redirectUrl:
-                              description: |-
-                                URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
-                                Set it if a proxy in front rewrites the host or strips a path prefix.
+                              description: URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
                               maxLength: 2048
                               nullable: true
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
                             refresh:
-                              description: |-
-                                Interval at which the session and its claims are refreshed with the issuer, from 1m to 8760h. Disabled
-                                by default.
+                              description: Interval at which the session and its claims are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             scopes:
-                              description: |-
-                                Scopes to request. Defaults to `[openid, email, profile]`. Many issuers require `offline_access` for
-                                `refresh`.
+                              description: Scopes to request. Defaults to `[openid, email, profile]`.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -1229,23 +1138,18 @@ spec:
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: |-
-                                TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the
-                                sidecar image).
+                              description: TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1254,11 +1158,9 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1267,17 +1169,10 @@ spec:
                                   - name
                                   type: object
                                 identity:
-                                  description: |-
-                                    Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                    only in a site's `tls` and a TCP listener's backendTls.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: |-
-                                        ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                        in the Services' namespaces. Required for `addresses` and `dns` backends.
                                       items:
-                                        description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                         maxLength: 317
                                         pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                         type: string
@@ -1288,24 +1183,18 @@ spec:
                                       x-kubernetes-list-type: atomic
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. For testing only. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: |-
-                                    Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                    `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -1334,11 +1223,27 @@ spec:
                           - message: sessionLifetime and refresh must be 1m to 8760h
                             rule: 'duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) >= duration(''1m'') && duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) <= duration(''8760h'') && (!has(self.refresh) || (duration(self.refresh) >= duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
                         public:
-                          description: |-
-                            Requests that match any entry skip authentication. A request with an ambiguous path, such as one
-                            containing `//` or `%2F`, never matches.
+                          description: Requests that match any entry skip authentication.
                           items:
-                            description: Matches requests by path and method.
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  method:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    method:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  path:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    path:
+                                      not: {}
                             properties:
                               method:
                                 description: Method to match, in uppercase. Defaults to any method.
@@ -1356,21 +1261,29 @@ spec:
                                 nullable: true
                                 type: string
                               path:
-                                description: Path to match, without the query. Defaults to any path.
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      value:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        value:
+                                          not: {}
+                                description: Path to match, without the query. Defaults to any path. See the policy reference.
+                                nullable: true
                                 properties:
                                   type:
-                                    description: |-
-                                      How to compare the path. PathPrefix matches whole segments, so `/v2` matches `/v2/a` but not `/v2a`.
-                                      Exact matches only this path. RegularExpression must match the entire path. Defaults to `PathPrefix`.
                                     enum:
                                     - Exact
                                     - PathPrefix
                                     - RegularExpression
                                     type: string
                                   value:
-                                    description: Path or regular expression to match. Defaults to `/`.
                                     maxLength: 128
                                     minLength: 1
+                                    nullable: true
                                     type: string
                                 type: object
                                 x-kubernetes-validations:
@@ -1398,9 +1311,7 @@ spec:
                       - message: claims need jwt or oidc, because only tokens have them
                         rule: has(self.jwt) || has(self.oidc) || !has(self.allow) || self.allow.all(rule, !has(rule.claims))
                     backendLimits:
-                      description: |-
-                        Concurrency limits per backend, for this sidecar. A backend at its limit is skipped. If all backends
-                        are full, requests immediately get 503 with Retry-After.
+                      description: Concurrency limits per backend, for this sidecar.
                       properties:
                         maxConnections:
                           description: Maximum open connections per backend, including idle ones. Defaults to unlimited.
@@ -1409,9 +1320,7 @@ spec:
                           nullable: true
                           type: integer
                         maxPending:
-                          description: |-
-                            Per-backend limit on connections being established, and on requests waiting for those connections.
-                            Defaults to unlimited.
+                          description: Per-backend limit on connections being established, and on requests waiting for those connections. Defaults to unlimited.
                           maximum: 1000000.0
                           minimum: 1.0
                           nullable: true
@@ -1424,12 +1333,7 @@ spec:
                           type: integer
                       type: object
                     balance:
-                      description: |-
-                        Load balancing algorithm. LeastRequest picks two random backends and uses the one with fewer in-flight
-                        requests. PeakEwma also weights that count by recent latency. RoundRobin rotates through backends.
-                        Random picks a backend at random. HeaderHash hashes the value of `hashHeader` (sticky sessions) and
-                        uses LeastRequest if the header is missing. PathHash hashes the path without its query, which suits
-                        backends that are caches. Default: LeastRequest.
+                      description: 'Load balancing algorithm. Default: LeastRequest.'
                       enum:
                       - LeastRequest
                       - PeakEwma
@@ -1439,21 +1343,17 @@ spec:
                       - PathHash
                       type: string
                     cache:
-                      description: |-
-                        Caches responses on local disk, in a nearby S3 bucket, or both. `{}` uses 1Gi of disk. Normally, each
-                        request still goes to a backend for authorization and revalidation.
+                      description: Caches responses on local disk, in a nearby S3 bucket, or both.
                       nullable: true
                       properties:
                         addressing:
-                          description: |-
-                            Bucket addressing style. Path, which most services accept, puts the bucket in the path. VirtualHost
-                            uses `BUCKET.HOST`. Defaults to `Path`.
+                          description: Bucket addressing style. Defaults to `Path`.
                           enum:
                           - Path
                           - VirtualHost
                           type: string
                         bucket:
-                          description: Name of an existing bucket in the store. Required with `endpoint`.
+                          description: Name of an existing bucket in the store.
                           maxLength: 63
                           nullable: true
                           pattern: ^[a-z0-9][-.a-z0-9]{1,61}[a-z0-9]$
@@ -1463,13 +1363,11 @@ spec:
                           nullable: true
                           properties:
                             key:
-                              description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1481,7 +1379,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum total size of responses in the bucket. The least recently read responses are evicted first. Default: 100Gi.'
+                          description: 'Maximum total size of responses in the bucket. Default: 100Gi.'
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -1489,14 +1387,10 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         credentialsSecret:
-                          description: |-
-                            Secret with the bucket's credentials. `sealKey` encrypts cached responses and must be at least 16
-                            random bytes (`openssl rand -base64 32`); if it is missing, nothing is cached. `accessKey` and
-                            `secretKey` authenticate to the store; if they are missing, the pod's web identity is used.
+                          description: Secret with the bucket's credentials.
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -1514,9 +1408,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: |-
-                            Memory for responses being written to the disk, and again for those being written to the bucket. A
-                            response is not cached if it is written too slowly. Default: 32Mi.
+                          description: 'Memory for responses being written to the disk, and again for those being written to the bucket. Default: 32Mi.'
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -1524,25 +1416,20 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         kmsObjects:
-                          description: |-
-                            How to handle KMS-encrypted objects. Bypass does not cache them, because S3 may confirm a cached copy
-                            even for a client that cannot decrypt it. Allow caches them and serves them to any client that may
-                            read the object. Defaults to `Bypass`.
+                          description: How to handle KMS-encrypted objects. Defaults to `Bypass`.
                           enum:
                           - Bypass
                           - Allow
                           type: string
                         local:
-                          description: The cache on local disk, whose files are not encrypted. It is always enabled unless `bucket` is set.
+                          description: The cache on local disk, whose files are not encrypted.
                           nullable: true
                           properties:
                             capacity:
                               anyOf:
                               - {}
                               - {}
-                              description: |-
-                                Maximum disk space, at least 1Mi. Responses larger than half of it are not stored. 0 disables the disk
-                                tier. Default: 1Gi.
+                              description: 'Maximum disk space, at least 1Mi. Default: 1Gi.'
                               maxLength: 24
                               maximum: 999999999.0
                               minimum: 0.0
@@ -1550,9 +1437,7 @@ spec:
                               pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                               x-kubernetes-int-or-string: true
                             directory:
-                              description: |-
-                                Directory for the cache's files. In a policy, it must be in one of `injection.volumeMounts`, and an
-                                emptyDir is used if unset. In a file, unset selects `$CACHE_DIRECTORY`, or else `~/.cache/sidecar`.
+                              description: Directory for the cache's files.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
@@ -1562,7 +1447,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum size of a response in the bucket. At most 4Gi. Default: 4Gi.'
+                          description: 'Maximum size of a response in the bucket. Default: 4Gi.'
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -1573,7 +1458,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Minimum size of a response in the bucket. Smaller responses would not be served faster from there. Default: 1Mi.'
+                          description: 'Minimum size of a response in the bucket. Default: 1Mi.'
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -1581,13 +1466,8 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         publicPrefixes:
-                          description: |-
-                            Path prefixes, `/PATH` or `HOST/PATH`, that all clients may read. Fresh responses (per Cache-Control
-                            or Expires) under these prefixes are served without revalidation. Stale responses are served while no
-                            backend is responding. A prefix without a host applies only to requests for an IP address or
-                            localhost.
+                          description: Path prefixes, `/PATH` or `HOST/PATH`, that all clients may read.
                           items:
-                            description: A path prefix with an optional host, such as /public/ or assets.example.com/.
                             maxLength: 1024
                             pattern: ^([A-Za-z0-9][-A-Za-z0-9.]*)?/[^?#\s]*$
                             type: string
@@ -1599,10 +1479,7 @@ spec:
                           minLength: 1
                           type: string
                         revalidateAfter:
-                          description: |-
-                            Time for which a client that a backend has allowed to read an object gets hits without another request
-                            to a backend. Signatures are not verified during this time, so the listener must be on a loopback
-                            address or a Unix socket, or all sites must have `awsSigv4`. At most 1h. Defaults to `0s`.
+                          description: Time for which a client that a backend has allowed to read an object gets hits without another request to a backend. Defaults to `0s`.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -1621,17 +1498,13 @@ spec:
                       - message: 'endpoint, bucket and credentialsSecret belong together: set all three, or none to cache only on local disk'
                         rule: has(self.endpoint) == has(self.bucket) && has(self.bucket) == has(self.credentialsSecret)
                     downAnswer:
-                      description: |-
-                        Response sent when no backend can serve a request. Text is a 502, 503 or 504 with a plain-text
-                        explanation. BackendDown is a 502 with an S3 XML error and `Retry-After: 120`, as in MinIO's sidekick. Default: Text.
+                      description: 'Response sent when no backend can serve a request. Default: Text.'
                       enum:
                       - Text
                       - BackendDown
                       type: string
                     forwardedHeaders:
-                      description: |-
-                        Appends the client address to X-Forwarded-For, and sets X-Real-IP, X-Forwarded-Host and
-                        X-Forwarded-Proto if missing. For loopback clients such as the application, the pod IP is used. Default: false.
+                      description: 'Appends the client address to X-Forwarded-For, and sets X-Real-IP, X-Forwarded-Host and X-Forwarded-Proto if missing. Default: false.'
                       type: boolean
                     hashHeader:
                       description: 'Header to hash with `balance: HeaderHash`, such as `X-Tenant`.'
@@ -1644,9 +1517,7 @@ spec:
                       description: Active health checks for the backends of all sites. Defaults to a TCP connect every 5s.
                       properties:
                         enabled:
-                          description: |-
-                            Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
-                            requests (see outlierDetection). Defaults to `true`.
+                          description: Enables active health checks. Defaults to `true`.
                           type: boolean
                         expectedStatuses:
                           description: 'Status codes that count as healthy, each a code or a range such as `200-299`. Default: [200].'
@@ -1654,7 +1525,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A status code such as 200, or a range such as 200-299.
                             maxLength: 7
                             maximum: 599.0
                             minimum: 100.0
@@ -1668,12 +1538,10 @@ spec:
                           - message: a range must be ascending, with the smaller code first, as in 200-299
                             rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                         followRedirects:
-                          description: Follows up to 10 redirects to the same backend. A redirect to another host counts as success.
+                          description: Follows up to 10 redirects to the same backend.
                           type: boolean
                         grpc:
-                          description: |-
-                            Checks the gRPC health service (`grpc.health.v1`) instead of `path`. The backend must report
-                            `SERVING`. Always uses HTTP/2.
+                          description: Checks the gRPC health service (`grpc.health.v1`) instead of `path`.
                           nullable: true
                           properties:
                             service:
@@ -1699,10 +1567,7 @@ spec:
                           description: If `host` is unset, uses the backend's DNS name as the Host header instead of its address.
                           type: boolean
                         initial:
-                          description: |-
-                            State of a backend before its first check. Up lets it receive requests, which avoids an outage at
-                            startup. With Down, it gets none, and requests with no other backend wait up to 1s for the check.
-                            Defaults to `Up`.
+                          description: State of a backend before its first check. Defaults to `Up`.
                           enum:
                           - Up
                           - Down
@@ -1725,19 +1590,13 @@ spec:
                           pattern: ^/[!-~]*$
                           type: string
                         optimistic:
-                          description: |-
-                            Skips periodic checks while a backend is healthy, and checks it only after a failed request. Backends
-                            that are down are still checked. Default: false.
+                          description: 'Skips periodic checks while a backend is healthy, and checks it only after a failed request. Default: false.'
                           type: boolean
                         panic:
-                          description: |-
-                            Panic mode: if no site has a healthy backend, uses backends of the last site that fail checks but
-                            accept connections. This prevents an outage when load makes all checks fail. Default: true.
+                          description: 'Panic mode: if no site has a healthy backend, uses backends of the last site that fail checks but accept connections. Default: true.'
                           type: boolean
                         path:
-                          description: |-
-                            Path for an HTTP GET, which must return one of `expectedStatuses`. If unset, the check only opens a
-                            TCP connection.
+                          description: Path for an HTTP GET, which must return one of `expectedStatuses`.
                           maxLength: 1024
                           minLength: 1
                           nullable: true
@@ -1766,10 +1625,7 @@ spec:
                       - message: lastSitePath and host need path, because they apply to HTTP checks; grpc allows host but not path
                         rule: 'has(self.path) ? !has(self.grpc) : !has(self.lastSitePath) && (has(self.grpc) || !has(self.host))'
                     hostnames:
-                      description: |-
-                        Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
-                        resolves to this listener, so its other ports work only if other listeners serve them. Use one
-                        listener per name.
+                      description: Intercepts traffic to an external host such as `db.example.com` on `port`.
                       items:
                         maxLength: 253
                         minLength: 1
@@ -1785,14 +1641,10 @@ spec:
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     http2:
-                      description: |-
-                        Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends.
-                        Changes apply to new connections.
+                      description: Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends.
                       properties:
                         backendMaxConcurrentStreams:
-                          description: |-
-                            Maximum concurrent streams per backend connection before another is opened. A lower limit announced by
-                            the backend takes precedence. Defaults to `100`.
+                          description: Maximum concurrent streams per backend connection before another is opened. Defaults to `100`.
                           maximum: 65536.0
                           minimum: 1.0
                           nullable: true
@@ -1815,10 +1667,7 @@ spec:
                           nullable: true
                           type: integer
                         pingInterval:
-                          description: |-
-                            Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this
-                            long; at least 1s. gRPC servers reject intervals below 5m unless they are configured to allow them.
-                            Disabled by default.
+                          description: Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this long; at least 1s.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -1833,9 +1682,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: |-
-                            Stream receive window on client and backend connections, from 64Ki to 1Gi. Uploads start with at most
-                            1Mi. The window shrinks while slow readers cause buffering. Defaults to `4Mi`.
+                          description: Stream receive window on client and backend connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -1856,10 +1703,7 @@ spec:
                       anyOf:
                       - {}
                       - {}
-                      description: |-
-                        Maximum request body size, such as `10Mi`; 0 allows no body. A larger body gets 413. The request is
-                        rejected immediately if Content-Length exceeds the limit, and is otherwise aborted mid-stream.
-                        Defaults to unlimited.
+                      description: Maximum request body size, such as `10Mi`; 0 allows no body. Defaults to unlimited.
                       maxLength: 24
                       maximum: 999999999.0
                       minimum: 0.0
@@ -1873,33 +1717,26 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     onClientClose:
-                      description: |-
-                        How to handle a request whose client has half-closed the connection. Answer sends the response, for
-                        clients that half-close to end their requests. Cancel aborts the request, which saves backend work if
-                        the client has disconnected. Default: Answer.
+                      description: 'How to handle a request whose client has half-closed the connection. Default: Answer.'
                       enum:
                       - Answer
                       - Cancel
                       type: string
                     outlierDetection:
-                      description: |-
-                        Passive health checks. Temporarily ejects a backend after consecutive failures while others in its
-                        site succeed.
+                      description: Passive health checks.
                       properties:
                         baseEjectionTime:
-                          description: 'Duration of the first ejection. Each consecutive ejection is longer by this amount. Default: 30s.'
+                          description: 'Duration of the first ejection. Default: 30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         consecutiveErrors:
-                          description: 'Number of consecutive failures that eject a backend. 0 disables ejection. Default: 5.'
+                          description: 'Number of consecutive failures that eject a backend. Default: 5.'
                           maximum: 1000.0
                           minimum: 0.0
                           type: integer
                         maxEjectedPercent:
-                          description: |-
-                            Maximum percentage of a site's usable backends that can be ejected, rounded down. For example, 50
-                            allows one ejection among two or three backends. The last backend of the last site is never ejected. Default: 50.
+                          description: 'Maximum percentage of a site''s usable backends that can be ejected, rounded down. Default: 50.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
@@ -1913,9 +1750,7 @@ spec:
                       - message: baseEjectionTime must be longer than zero and at most maxEjectionTime
                         rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime) ? self.maxEjectionTime : ''5m''))'
                     port:
-                      description: |-
-                        Port to listen on. Omit it for a Unix socket, and in a policy if `service` is set. Port 15470 is
-                        reserved.
+                      description: Port to listen on.
                       maximum: 65535.0
                       minimum: 1.0
                       nullable: true
@@ -1924,19 +1759,15 @@ spec:
                       - message: 'port must not be 15470, where the sidecar serves /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     proxyProtocol:
-                      description: PROXY protocol settings. Load balancers use this protocol to pass on the client address.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
-                          description: |-
-                            Requires a PROXY protocol v1 or v2 header and closes connections without one. The client address in
-                            the header is trusted if the sender is in trustedProxies. If trustedProxies is unset, any client can
-                            claim any address.
+                          description: Requires a PROXY protocol v1 or v2 header and closes connections without one.
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits. A request that exceeds any of them gets 429.
+                      description: Request rate limits.
                       items:
-                        description: Limits the request rate, responding with 429 to excess requests. Each sidecar counts independently.
                         properties:
                           burst:
                             description: Maximum burst of requests after an idle period. Defaults to the value of `requests`.
@@ -1945,21 +1776,19 @@ spec:
                             nullable: true
                             type: integer
                           header:
-                            description: |-
-                              Header that groups requests when `scope` is `Header`, such as `X-Tenant`. Requests that lack the
-                              header form one group.
+                            description: Header that groups requests when `scope` is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             minLength: 1
                             nullable: true
                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                             type: string
                           name:
-                            description: Name of the limit in responses, metrics and errors. Unique within the listener.
+                            description: Name of the limit in responses, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           per:
-                            description: 'Period that `requests` applies to. At most 24h. Default: 1s.'
+                            description: 'Period that `requests` applies to. Default: 1s.'
                             maxLength: 32
                             pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                             type: string
@@ -1969,10 +1798,7 @@ spec:
                             minimum: 1.0
                             type: integer
                           scope:
-                            description: |-
-                              How requests are grouped. Listener: all requests together. Client: per client address, or IPv6 /64.
-                              Header: per header value. User: per authenticated client name. A sidecar tracks about 16,000 groups at
-                              a time. Default: Listener.
+                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -1991,27 +1817,22 @@ spec:
                         - message: per must be longer than zero, and at most 24h
                           rule: 'duration((has(self.per) ? self.per : ''1s'')) > duration(''0s'') && duration((has(self.per) ? self.per : ''1s'')) <= duration(''24h'')'
                       maxItems: 8
+                      nullable: true
                       type: array
                       x-kubernetes-list-map-keys:
                       - name
                       x-kubernetes-list-type: map
                     retries:
-                      description: |-
-                        Which requests are retried, how many times and after what delay. If any field except `slow` is set, a
-                        retry may reuse the same backend when no other is available. The retry budget still applies.
+                      description: Which requests are retried, how many times and after what delay.
                       properties:
                         attempts:
-                          description: |-
-                            Maximum number of retries after the first try. Defaults to `2`. Even with 0, a request may be retried
-                            if no backend could have processed it.
+                          description: Maximum number of retries after the first try. Defaults to `2`.
                           maximum: 10.0
                           minimum: 0.0
                           nullable: true
                           type: integer
                         backoff:
-                          description: |-
-                            Minimum delay before a retry. It doubles with each retry, up to ten times this value, and is jittered.
-                            Defaults to no delay.
+                          description: Minimum delay before a retry. Defaults to no delay.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -2027,11 +1848,8 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         grpcCodes:
-                          description: |-
-                            gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. The status must
-                            arrive before any response headers. Defaults to none.
+                          description: gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. Defaults to none.
                           items:
-                            description: A gRPC status other than OK.
                             enum:
                             - CANCELLED
                             - UNKNOWN
@@ -2055,9 +1873,7 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         methods:
-                          description: |-
-                            HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Bodies up
-                            to 64 KiB are replayed. Defaults to GET, HEAD and OPTIONS without a body.
+                          description: HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Defaults to GET, HEAD and OPTIONS without a body.
                           items:
                             maxLength: 32
                             minLength: 1
@@ -2068,48 +1884,30 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         slow:
-                          description: |-
-                            If true, a GET or HEAD is retried on another backend whenever `timeouts.firstByte` expires. Use it for
-                            servers that always respond quickly, such as object stores. If false, with the default firstByte of
-                            5s, a retry happens only if the backend failed a health check or served nothing while others did.
+                          description: If true, a GET or HEAD is retried on another backend whenever `timeouts.firstByte` expires.
                           type: boolean
                       type: object
                     routes:
-                      description: |-
-                        Rules that match requests, modify them and choose their sites. A request that matches no route
-                        gets 404. If empty, all requests go to the sites in failover order.
+                      description: Rules that match requests, modify them and choose their sites.
                       items:
-                        description: |-
-                          A routing rule. If several routes match, the most specific wins: exact path, then regular expression, then
-                          longest prefix, then gRPC method, then method, then most headers, then most query parameters, then list
-                          order. A request that matches no route gets 404.
                         properties:
                           backendRefs:
-                            description: |-
-                              Sites and Services to split requests among. Each request is assigned to one of them by weight, and its
-                              retries stay there. Defaults to the listener's sites, in failover order.
+                            description: Sites and Services to split requests among. Defaults to the listener's sites, in failover order.
                             items:
-                              description: A site of the listener or a Service, with its weight in the route.
                               properties:
                                 canary:
-                                  description: |-
-                                    Pauses traffic to this site if it fails significantly more often than the route's other sites. The
-                                    first pause lasts 5 minutes, and later pauses are longer. Each sidecar decides independently.
+                                  description: Pauses traffic to this site if it fails significantly more often than the route's other sites.
                                   type: boolean
                                 filters:
-                                  description: Filters for the requests that are assigned to this entry. They apply after those of the route.
+                                  description: Filters for the requests that are assigned to this entry. Fields as in spec.http.routes.filters.
                                   items:
-                                    description: A route filter. Set the field that corresponds to `type`.
                                     properties:
                                       cors:
-                                        description: Allows cross-origin requests from browsers.
                                         nullable: true
                                         properties:
                                           allowCredentials:
-                                            description: Allows requests with cookies or other credentials.
                                             type: boolean
                                           allowHeaders:
-                                            description: Allowed request headers, or `*` for all.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -2119,7 +1917,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowMethods:
-                                            description: Allowed methods besides GET, HEAD and POST, or `*` for all.
                                             items:
                                               maxLength: 32
                                               minLength: 1
@@ -2129,7 +1926,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           allowOrigins:
-                                            description: Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
                                             items:
                                               maxLength: 253
                                               minLength: 1
@@ -2139,7 +1935,6 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           exposeHeaders:
-                                            description: Response headers that scripts may read, or `*` for all.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -2149,27 +1944,21 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           maxAge:
-                                            description: Seconds for which a browser may cache the result of a preflight request. Defaults to `5`.
                                             minimum: 1.0
                                             type: integer
                                         type: object
                                       requestHeaderModifier:
-                                        description: Modifies request headers.
                                         nullable: true
                                         properties:
                                           add:
-                                            description: Headers to append to existing values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -2184,7 +1973,6 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
-                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -2194,18 +1982,14 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
-                                            description: Headers to set, replacing existing values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -2221,27 +2005,20 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       requestMirror:
-                                        description: Mirrors requests to another site.
                                         nullable: true
                                         properties:
                                           backendRef:
-                                            description: The site or Service to mirror to.
                                             properties:
                                               name:
-                                                description: Name of the site, or of a Service if `port` is set.
                                                 maxLength: 63
                                                 minLength: 1
                                                 type: string
                                               namespace:
-                                                description: |-
-                                                  Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
-                                                  policy.
                                                 maxLength: 63
                                                 minLength: 1
                                                 nullable: true
                                                 type: string
                                               port:
-                                                description: Port number of the Service (policies only).
                                                 maximum: 65535.0
                                                 minimum: 1.0
                                                 nullable: true
@@ -2250,19 +2027,15 @@ spec:
                                             - name
                                             type: object
                                           credentials:
-                                            description: Keeps `Authorization` and `Cookie` in mirrored requests.
                                             type: boolean
                                           fraction:
-                                            description: Fraction of requests to mirror, for finer control than `percent`.
                                             nullable: true
                                             properties:
                                               denominator:
-                                                description: Denominator of the fraction. Defaults to `100`.
                                                 maximum: 1000000.0
                                                 minimum: 1.0
                                                 type: integer
                                               numerator:
-                                                description: Numerator of the fraction.
                                                 maximum: 1000000.0
                                                 minimum: 0.0
                                                 type: integer
@@ -2270,7 +2043,6 @@ spec:
                                             - numerator
                                             type: object
                                           percent:
-                                            description: Percentage of requests to mirror. Defaults to `100`.
                                             maximum: 100.0
                                             minimum: 0.0
                                             nullable: true
@@ -2279,33 +2051,27 @@ spec:
                                         - backendRef
                                         type: object
                                       requestRedirect:
-                                        description: Responds with a redirect.
                                         nullable: true
                                         properties:
                                           hostname:
-                                            description: Host name to redirect to, without a port. Defaults to the request's host.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
-                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
-                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               replacePrefixMatch:
-                                                description: Replaces the matched prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               type:
-                                                description: Whether to replace the entire path or only the matched prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -2314,13 +2080,11 @@ spec:
                                             - type
                                             type: object
                                           port:
-                                            description: Port to redirect to. Defaults to the port of `scheme` if that is set, or else the request's port.
                                             maximum: 65535.0
                                             minimum: 1.0
                                             nullable: true
                                             type: integer
                                           scheme:
-                                            description: Scheme to redirect to. Defaults to the request's scheme.
                                             enum:
                                             - http
                                             - https
@@ -2328,7 +2092,6 @@ spec:
                                             nullable: true
                                             type: string
                                           statusCode:
-                                            description: Status code of the redirect. Defaults to `302`.
                                             enum:
                                             - 301
                                             - 302
@@ -2340,22 +2103,17 @@ spec:
                                             type: integer
                                         type: object
                                       responseHeaderModifier:
-                                        description: Modifies response headers.
                                         nullable: true
                                         properties:
                                           add:
-                                            description: Headers to append to existing values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -2370,7 +2128,6 @@ spec:
                                             - name
                                             x-kubernetes-list-type: map
                                           remove:
-                                            description: Names of headers to remove.
                                             items:
                                               maxLength: 256
                                               minLength: 1
@@ -2380,18 +2137,14 @@ spec:
                                             type: array
                                             x-kubernetes-list-type: set
                                           set:
-                                            description: Headers to set, replacing existing values.
                                             items:
-                                              description: A header name and value.
                                               properties:
                                                 name:
-                                                  description: Name of the header.
                                                   maxLength: 256
                                                   minLength: 1
                                                   pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                                   type: string
                                                 value:
-                                                  description: Value of the header.
                                                   maxLength: 4096
                                                   minLength: 1
                                                   pattern: ^[^\x00-\x1F\x7F]+$
@@ -2407,7 +2160,6 @@ spec:
                                             x-kubernetes-list-type: map
                                         type: object
                                       type:
-                                        description: Type of the filter.
                                         enum:
                                         - RequestHeaderModifier
                                         - ResponseHeaderModifier
@@ -2417,33 +2169,27 @@ spec:
                                         - CORS
                                         type: string
                                       urlRewrite:
-                                        description: Rewrites the URL sent to the backend.
                                         nullable: true
                                         properties:
                                           hostname:
-                                            description: Replaces the `Host` header.
                                             maxLength: 253
                                             nullable: true
                                             pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                             type: string
                                           path:
-                                            description: Replacement path.
                                             nullable: true
                                             properties:
                                               replaceFullPath:
-                                                description: Replaces the entire path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               replacePrefixMatch:
-                                                description: Replaces the matched prefix of the path.
                                                 maxLength: 1024
                                                 nullable: true
                                                 pattern: ^/[!$-;=@-~]*$
                                                 type: string
                                               type:
-                                                description: Whether to replace the entire path or only the matched prefix.
                                                 enum:
                                                 - ReplaceFullPath
                                                 - ReplacePrefixMatch
@@ -2465,27 +2211,19 @@ spec:
                                   minLength: 1
                                   type: string
                                 namespace:
-                                  description: |-
-                                    Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
-                                    policy. A namespace other than the policy's must allow access with the `sidecar.io/export-to`
-                                    annotation.
+                                  description: Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the policy.
                                   maxLength: 63
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 port:
-                                  description: |-
-                                    Port number of the Service (policies only). Requests to the Service use the settings of the listener's
-                                    first site, and the listener's health checks. If that site sets no `protocol`, the port's
-                                    `appProtocol` applies.
+                                  description: Port number of the Service (policies only).
                                   maximum: 65535.0
                                   minimum: 1.0
                                   nullable: true
                                   type: integer
                                 weight:
-                                  description: |-
-                                    Share of requests relative to the route's other sites, regardless of how many backends each has. A
-                                    site with weight 0 gets no requests. Defaults to `1`.
+                                  description: Share of requests relative to the route's other sites, regardless of how many backends each has. Defaults to `1`.
                                   maximum: 1000000.0
                                   minimum: 0.0
                                   type: integer
@@ -2499,17 +2237,14 @@ spec:
                           filters:
                             description: Filters that modify or redirect requests, or modify responses.
                             items:
-                              description: A route filter. Set the field that corresponds to `type`.
                               properties:
                                 cors:
-                                  description: Allows cross-origin requests from browsers.
+                                  description: Allows cross-origin requests from browsers. See the policy reference.
                                   nullable: true
                                   properties:
                                     allowCredentials:
-                                      description: Allows requests with cookies or other credentials.
                                       type: boolean
                                     allowHeaders:
-                                      description: Allowed request headers, or `*` for all.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -2519,7 +2254,6 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowMethods:
-                                      description: Allowed methods besides GET, HEAD and POST, or `*` for all.
                                       items:
                                         maxLength: 32
                                         minLength: 1
@@ -2529,7 +2263,6 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     allowOrigins:
-                                      description: Allowed origins, such as `https://shop.example.com` or `https://*.example.com`, or `*` for all.
                                       items:
                                         maxLength: 253
                                         minLength: 1
@@ -2539,7 +2272,6 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     exposeHeaders:
-                                      description: Response headers that scripts may read, or `*` for all.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -2549,27 +2281,22 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     maxAge:
-                                      description: Seconds for which a browser may cache the result of a preflight request. Defaults to `5`.
                                       minimum: 1.0
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
-                                  description: Modifies request headers.
+                                  description: Modifies request headers. See the policy reference.
                                   nullable: true
                                   properties:
                                     add:
-                                      description: Headers to append to existing values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -2584,7 +2311,6 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
-                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -2594,18 +2320,14 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
-                                      description: Headers to set, replacing existing values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -2624,27 +2346,21 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host'
                                     rule: '[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
-                                  description: Mirrors requests to another site.
+                                  description: Mirrors requests to another site. See the policy reference.
                                   nullable: true
                                   properties:
                                     backendRef:
-                                      description: The site or Service to mirror to.
                                       properties:
                                         name:
-                                          description: Name of the site, or of a Service if `port` is set.
                                           maxLength: 63
                                           minLength: 1
                                           type: string
                                         namespace:
-                                          description: |-
-                                            Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the
-                                            policy.
                                           maxLength: 63
                                           minLength: 1
                                           nullable: true
                                           type: string
                                         port:
-                                          description: Port number of the Service (policies only).
                                           maximum: 65535.0
                                           minimum: 1.0
                                           nullable: true
@@ -2653,19 +2369,15 @@ spec:
                                       - name
                                       type: object
                                     credentials:
-                                      description: Keeps `Authorization` and `Cookie` in mirrored requests.
                                       type: boolean
                                     fraction:
-                                      description: Fraction of requests to mirror, for finer control than `percent`.
                                       nullable: true
                                       properties:
                                         denominator:
-                                          description: Denominator of the fraction. Defaults to `100`.
                                           maximum: 1000000.0
                                           minimum: 1.0
                                           type: integer
                                         numerator:
-                                          description: Numerator of the fraction.
                                           maximum: 1000000.0
                                           minimum: 0.0
                                           type: integer
@@ -2673,7 +2385,6 @@ spec:
                                       - numerator
                                       type: object
                                     percent:
-                                      description: Percentage of requests to mirror. Defaults to `100`.
                                       maximum: 100.0
                                       minimum: 0.0
                                       nullable: true
@@ -2687,33 +2398,28 @@ spec:
                                   - message: 'fraction must not be more than 1: lower numerator, or raise denominator'
                                     rule: '!has(self.fraction) || self.fraction.numerator <= (has(self.fraction.denominator) ? self.fraction.denominator : 100)'
                                 requestRedirect:
-                                  description: Responds with a redirect.
+                                  description: Responds with a redirect. See the policy reference.
                                   nullable: true
                                   properties:
                                     hostname:
-                                      description: Host name to redirect to, without a port. Defaults to the request's host.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
-                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
-                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         replacePrefixMatch:
-                                          description: Replaces the matched prefix of the path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         type:
-                                          description: Whether to replace the entire path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -2725,13 +2431,11 @@ spec:
                                       - message: path must set exactly the field that matches its type
                                         rule: has(self.replaceFullPath) == (self.type == 'ReplaceFullPath') && has(self.replacePrefixMatch) == (self.type == 'ReplacePrefixMatch')
                                     port:
-                                      description: Port to redirect to. Defaults to the port of `scheme` if that is set, or else the request's port.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       nullable: true
                                       type: integer
                                     scheme:
-                                      description: Scheme to redirect to. Defaults to the request's scheme.
                                       enum:
                                       - http
                                       - https
@@ -2739,7 +2443,6 @@ spec:
                                       nullable: true
                                       type: string
                                     statusCode:
-                                      description: Status code of the redirect. Defaults to `302`.
                                       enum:
                                       - 301
                                       - 302
@@ -2751,22 +2454,18 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
-                                  description: Modifies response headers.
+                                  description: Modifies response headers. Fields as in spec.http.routes.filters.requestHeaderModifier.
                                   nullable: true
                                   properties:
                                     add:
-                                      description: Headers to append to existing values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -2781,7 +2480,6 @@ spec:
                                       - name
                                       x-kubernetes-list-type: map
                                     remove:
-                                      description: Names of headers to remove.
                                       items:
                                         maxLength: 256
                                         minLength: 1
@@ -2791,18 +2489,14 @@ spec:
                                       type: array
                                       x-kubernetes-list-type: set
                                     set:
-                                      description: Headers to set, replacing existing values.
                                       items:
-                                        description: A header name and value.
                                         properties:
                                           name:
-                                            description: Name of the header.
                                             maxLength: 256
                                             minLength: 1
                                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                             type: string
                                           value:
-                                            description: Value of the header.
                                             maxLength: 4096
                                             minLength: 1
                                             pattern: ^[^\x00-\x1F\x7F]+$
@@ -2831,33 +2525,28 @@ spec:
                                   - CORS
                                   type: string
                                 urlRewrite:
-                                  description: Rewrites the URL sent to the backend.
+                                  description: Rewrites the URL sent to the backend. See the policy reference.
                                   nullable: true
                                   properties:
                                     hostname:
-                                      description: Replaces the `Host` header.
                                       maxLength: 253
                                       nullable: true
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     path:
-                                      description: Replacement path.
                                       nullable: true
                                       properties:
                                         replaceFullPath:
-                                          description: Replaces the entire path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         replacePrefixMatch:
-                                          description: Replaces the matched prefix of the path.
                                           maxLength: 1024
                                           nullable: true
                                           pattern: ^/[!$-;=@-~]*$
                                           type: string
                                         type:
-                                          description: Whether to replace the entire path or only the matched prefix.
                                           enum:
                                           - ReplaceFullPath
                                           - ReplacePrefixMatch
@@ -2880,38 +2569,29 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           matches:
-                            description: Match conditions. A request must satisfy at least one. Defaults to all requests.
+                            description: Match conditions. Defaults to all requests.
                             items:
-                              description: A set of conditions. A request matches if it satisfies all of them.
                               properties:
                                 grpcMethod:
-                                  description: |-
-                                    Regular expression for the method name of a gRPC call, which is the last segment of its path. A match
-                                    on a service's path prefix takes precedence.
+                                  description: Regular expression for the method name of a gRPC call, which is the last segment of its path.
                                   maxLength: 256
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 headers:
-                                  description: Headers to match. Names are case-insensitive. The values of a repeated header are joined with commas.
+                                  description: Headers to match. See the policy reference.
                                   items:
-                                    description: Matches a header or query parameter.
                                     properties:
                                       name:
-                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
-                                        description: |-
-                                          How to compare the value. Exact requires an identical value. RegularExpression must match the entire
-                                          value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
-                                        description: Value or regular expression to match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -2943,19 +2623,15 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
-                                  description: Path to match, without the query. Defaults to any path.
+                                  description: Path to match, without the query. Defaults to any path. Fields as in spec.http.authentication.public.path.
                                   properties:
                                     type:
-                                      description: |-
-                                        How to compare the path. PathPrefix matches whole segments, so `/v2` matches `/v2/a` but not `/v2a`.
-                                        Exact matches only this path. RegularExpression must match the entire path. Defaults to `PathPrefix`.
                                       enum:
                                       - Exact
                                       - PathPrefix
                                       - RegularExpression
                                       type: string
                                     value:
-                                      description: Path or regular expression to match. Defaults to `/`.
                                       maxLength: 512
                                       minLength: 1
                                       type: string
@@ -2966,25 +2642,19 @@ spec:
                                   - message: value must be a regular expression in RE2 syntax
                                     rule: '!has(self.type) || self.type != ''RegularExpression'' || !has(self.value) || (''''.matches(self.value) ? true : true)'
                                 queryParams:
-                                  description: Query parameters to match. If one is repeated, its first value is used.
+                                  description: Query parameters to match. Fields as in spec.http.routes.matches.headers.
                                   items:
-                                    description: Matches a header or query parameter.
                                     properties:
                                       name:
-                                        description: Name of the header or parameter.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
                                       type:
-                                        description: |-
-                                          How to compare the value. Exact requires an identical value. RegularExpression must match the entire
-                                          value. Defaults to `Exact`.
                                         enum:
                                         - Exact
                                         - RegularExpression
                                         type: string
                                       value:
-                                        description: Value or regular expression to match.
                                         maxLength: 256
                                         minLength: 1
                                         type: string
@@ -3011,9 +2681,7 @@ spec:
                             minLength: 1
                             type: string
                           onSiteDown:
-                            description: |-
-                              How to handle requests for a site with no healthy backend. Fail returns 503. UseOthers sends them to
-                              the route's other sites by weight. Defaults to Fail, or UseOthers if `splitBy` is set.
+                            description: How to handle requests for a site with no healthy backend. Defaults to Fail, or UseOthers if `splitBy` is set.
                             enum:
                             - Fail
                             - UseOthers
@@ -3021,29 +2689,20 @@ spec:
                             nullable: true
                             type: string
                           retry:
-                            description: |-
-                              Retry policy for this route. Unset fields come from the listener's `retries`. If any field is set, a
-                              retry may reuse the same backend when no other is available. The retry budget still applies.
+                            description: Retry policy for this route. Fields as in spec.http.retries.
                             nullable: true
                             properties:
                               attempts:
-                                description: |-
-                                  Maximum number of retries after the first try. Defaults to `2`. Even with 0, a request may be retried
-                                  if no backend could have processed it.
                                 maximum: 10.0
                                 minimum: 0.0
                                 nullable: true
                                 type: integer
                               backoff:
-                                description: |-
-                                  Minimum delay before a retry. It doubles with each retry, up to ten times this value, and is jittered.
-                                  Defaults to no delay.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               codes:
-                                description: HTTP statuses, from 400 to 599, that trigger a retry. Defaults to 502, 503 and 504.
                                 items:
                                   maximum: 599.0
                                   minimum: 400.0
@@ -3053,11 +2712,7 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               grpcCodes:
-                                description: |-
-                                  gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. The status must
-                                  arrive before any response headers. Defaults to none.
                                 items:
-                                  description: A gRPC status other than OK.
                                   enum:
                                   - CANCELLED
                                   - UNKNOWN
@@ -3081,9 +2736,6 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               methods:
-                                description: |-
-                                  HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Bodies up
-                                  to 64 KiB are replayed. Defaults to GET, HEAD and OPTIONS without a body.
                                 items:
                                   maxLength: 32
                                   minLength: 1
@@ -3099,18 +2751,15 @@ spec:
                             nullable: true
                             properties:
                               absoluteTimeout:
-                                description: Maximum age of a session. If unset, sessions do not expire.
+                                description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               cookieConfig:
-                                description: Settings of the cookie.
+                                description: Settings of the cookie. See the policy reference.
                                 properties:
                                   lifetimeType:
-                                    description: |-
-                                      A Session cookie lasts until the browser is closed. A Permanent cookie lasts for `absoluteTimeout`,
-                                      which must be set. Defaults to `Session`.
                                     enum:
                                     - Session
                                     - Permanent
@@ -3124,18 +2773,14 @@ spec:
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               type:
-                                description: |-
-                                  Whether the sidecar sets a cookie, or a response header that the client must send back. Defaults to
-                                  `Cookie`.
+                                description: Whether the sidecar sets a cookie, or a response header that the client must send back. Defaults to `Cookie`.
                                 enum:
                                 - Cookie
                                 - Header
                                 type: string
                             type: object
                           splitBy:
-                            description: |-
-                              Makes the split sticky: requests with the same authenticated user, header value or cookie value go to
-                              the same site. Requests without one are split randomly. Weight changes move as few users as possible.
+                            description: 'Makes the split sticky: requests with the same authenticated user, header value or cookie value go to the same site.'
                             nullable: true
                             properties:
                               cookie:
@@ -3165,17 +2810,13 @@ spec:
                             description: Timeouts for this route, overriding the listener's.
                             properties:
                               backendRequest:
-                                description: |-
-                                  Per-try timeout, until the end of the response. If the response has not started, requests that are
-                                  safe to retry go to another backend, and others get 504. Otherwise, the response is aborted.
+                                description: Per-try timeout, until the end of the response.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               request:
-                                description: |-
-                                  Timeout for the entire request, including retries and bodies. Defaults to the listener's
-                                  `timeouts.total`.
+                                description: Timeout for the entire request, including retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -3200,10 +2841,7 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: |-
-                        Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
-                        change. Omit `address` and `port`. The Service's other ports are passed through. Requires
-                        `injection.mode` to resolve to `Native`, and affects only new pods.
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
@@ -3213,9 +2851,7 @@ spec:
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: |-
-                            Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                            allow access with the `sidecar.io/export-to` annotation.
+                          description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -3239,42 +2875,38 @@ spec:
                       description: Built-in endpoints compatible with MinIO's sidekick load balancer.
                       properties:
                         certificates:
-                          description: |-
-                            GET `/v1/certificates` returns the listener's self-signed certificate in PEM, or 404 if it has none.
-                            Exempt from `authentication`. Default: false.
+                          description: 'GET `/v1/certificates` returns the listener''s self-signed certificate in PEM, or 404 if it has none. Default: false.'
                           type: boolean
                         health:
-                          description: |-
-                            GET `/v1/health` returns 200 if any site has a healthy backend, and 502 otherwise. Exempt from
-                            `authentication`. Default: false.
+                          description: 'GET `/v1/health` returns 200 if any site has a healthy backend, and 502 otherwise. Default: false.'
                           type: boolean
                         metrics:
-                          description: |-
-                            GET `/.prometheus/metrics` returns requests, errors and bytes per backend, with the metric names of
-                            MinIO's sidekick. Subject to `authentication`. Default: false.
+                          description: 'GET `/.prometheus/metrics` returns requests, errors and bytes per backend, with the metric names of MinIO''s sidekick. Default: false.'
                           type: boolean
                       type: object
                     sites:
-                      description: |-
-                        Sites in failover order. The first site with a healthy backend receives all traffic. Defaults to the
-                        captured Service or host.
+                      description: Sites in failover order. Defaults to the captured Service or host.
                       items:
-                        description: A group of backends that fail over together.
+                        allOf:
+                        - anyOf:
+                          - properties:
+                              tls:
+                                enum:
+                                - 'any but empty: set or remove this key'
+                          - not:
+                              properties:
+                                tls:
+                                  not: {}
                         properties:
                           awsSigv4:
-                            description: |-
-                              Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that
-                              the application needs none.
+                            description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none.
                             nullable: true
                             properties:
                               credentialsSecret:
-                                description: |-
-                                  Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's
-                                  `awsCredentials` or the pod's cloud identity.
+                                description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's `awsCredentials` or the pod's cloud identity.
                                 nullable: true
                                 properties:
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3283,7 +2915,7 @@ spec:
                                 - name
                                 type: object
                               region:
-                                description: Signing region, such as `eu-central-1`. MinIO uses us-east-1 unless configured otherwise.
+                                description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -3295,22 +2927,17 @@ spec:
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               unsignedPayload:
-                                description: |-
-                                  Leaves S3 request bodies unsigned on plaintext connections too; over TLS they are never signed. If
-                                  false, a plaintext body is buffered for signing and limited to 4 MiB.
+                                description: Leaves S3 request bodies unsigned on plaintext connections too; over TLS they are never signed.
                                 type: boolean
                             required:
                             - region
                             type: object
                           backends:
-                            description: Sources of the site's backends. Requests are balanced across all of them.
+                            description: Sources of the site's backends. Fields as in spec.tcp.backends.
                             items:
-                              description: A source of backends. Exactly one of `service`, `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path. {1...4} is a range, so 10.9.0.{1...4}:9000 expands to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -3335,43 +2962,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -3383,19 +2994,14 @@ spec:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
                                     rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -3405,7 +3011,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port (not the target port).
                                       maxLength: 63
                                       maximum: 65535.0
                                       minimum: 1.0
@@ -3416,9 +3021,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000.0
                                   minimum: 0.0
                                   type: integer
@@ -3431,9 +3033,7 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           host:
-                            description: |-
-                              Overrides the `Host` header in requests and health checks. If a request's signature covers `Host`, as
-                              in S3, the original value is kept.
+                            description: Overrides the `Host` header in requests and health checks.
                             maxLength: 259
                             minLength: 1
                             nullable: true
@@ -3449,14 +3049,7 @@ spec:
                             description: Excludes the site from the failover order, so that it serves only routes that reference it.
                             type: boolean
                           protocol:
-                            description: |-
-                              Protocol used with the backends. Http1 is HTTP/1.1. Http2 is HTTP/2, with prior knowledge over
-                              plaintext; over TLS, backends must negotiate h2 through ALPN. Auto uses the backend's preference over
-                              TLS and HTTP/1.1 over plaintext. Defaults to `Http1`, unless `appProtocol` indicates HTTP/2. In a
-                              policy, if all backends are Service ports whose `appProtocol` is `kubernetes.io/h2c`, `h2c`, `http2`
-                              or `grpc`, the default is Http2 over plaintext and Auto over TLS. With Http1 or Auto, gRPC calls still
-                              try HTTP/2 and fall back to HTTP/1.1. WebSocket upgrades always use HTTP/1.1. Listeners always accept
-                              both protocols from clients.
+                            description: Protocol used with the backends. Defaults to `Http1`, unless `appProtocol` indicates HTTP/2.
                             enum:
                             - Http1
                             - Http2
@@ -3465,21 +3058,37 @@ spec:
                             nullable: true
                             type: string
                           tls:
-                            description: Uses TLS for requests and health checks to the backends. If unset, they use plaintext.
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  caSecret:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    caSecret:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  identity:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    identity:
+                                      not: {}
+                            description: Uses TLS for requests and health checks to the backends. Fields as in spec.tcp.backendTls.
                             nullable: true
                             properties:
                               caSecret:
-                                description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                 nullable: true
                                 properties:
                                   key:
-                                    description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                     type: string
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3488,11 +3097,9 @@ spec:
                                 - name
                                 type: object
                               clientCertificateSecret:
-                                description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                 nullable: true
                                 properties:
                                   name:
-                                    description: Name of the Secret.
                                     maxLength: 253
                                     minLength: 1
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3501,17 +3108,20 @@ spec:
                                 - name
                                 type: object
                               identity:
-                                description: |-
-                                  Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                  only in a site's `tls` and a TCP listener's backendTls.
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      accounts:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        accounts:
+                                          not: {}
                                 nullable: true
                                 properties:
                                   accounts:
-                                    description: |-
-                                      ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                      in the Services' namespaces. Required for `addresses` and `dns` backends.
                                     items:
-                                      description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                       maxLength: 317
                                       pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                       type: string
@@ -3522,24 +3132,18 @@ spec:
                                     x-kubernetes-list-type: atomic
                                 type: object
                               insecureSkipVerify:
-                                description: 'Disables server verification, so anyone on the path can read and modify traffic. For testing only. Default: false.'
                                 type: boolean
                               maxVersion:
-                                description: Maximum TLS version. Defaults to `TLSv1.3`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               minVersion:
-                                description: Minimum TLS version. Defaults to `TLSv1.2`.
                                 enum:
                                 - TLSv1.2
                                 - TLSv1.3
                                 type: string
                               serverName:
-                                description: |-
-                                  Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                  `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                 maxLength: 253
                                 nullable: true
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3566,41 +3170,31 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     slowStart:
-                      description: |-
-                        Time over which a new or recovered backend ramps up from 10% to its full share of requests. Disabled
-                        by default.
+                      description: Time over which a new or recovered backend ramps up from 10% to its full share of requests.
                       maxLength: 32
                       nullable: true
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                       type: string
                     timeouts:
-                      description: Request timeouts. Except for `total`, they do not expire while a body is still being transferred.
+                      description: Request timeouts.
                       properties:
                         connect:
-                          description: 'Timeout for connecting to a backend, including TLS. Another backend is then tried. Default: 2s.'
+                          description: 'Timeout for connecting to a backend, including TLS. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         firstByte:
-                          description: |-
-                            Time to wait for the response to a GET or HEAD before it may be retried on another backend. With the
-                            default of 5s, it is retried only if the backend seems unhealthy, so that slow queries do not run
-                            twice. See `retries.slow`.
+                          description: Time to wait for the response to a GET or HEAD before it may be retried on another backend.
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: |-
-                            Fails a request that makes no progress in either direction for this long. Also closes idle client
-                            connections. Keep it generous for object stores, which can be silent for minutes while copying or
-                            assembling an object. Default: 5m.
+                          description: 'Fails a request that makes no progress in either direction for this long. Default: 5m.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         keepAlive:
-                          description: |-
-                            How long an idle backend connection is kept open. Must be below the backend's own idle timeout, which
-                            is 5s for some servers. `0s` disables connection reuse. Default: 3s.
+                          description: 'How long an idle backend connection is kept open. Default: 3s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -3615,17 +3209,33 @@ spec:
                       - message: connect, firstByte, idle and total must be longer than zero
                         rule: '[(has(self.connect) ? self.connect : ''2s''), (has(self.firstByte) ? self.firstByte : ''5s''), (has(self.idle) ? self.idle : ''5m'')].all(limit, limit.matches(''[1-9]'')) && (!has(self.total) || self.total.matches(''[1-9]''))'
                     tls:
-                      description: Terminates TLS on this listener. If unset, it serves plaintext.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            clientCa:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              clientCa:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Terminates TLS on this listener.
                       nullable: true
                       properties:
                         certificateSecret:
-                          description: |-
-                            Secret of type `kubernetes.io/tls`, such as one from cert-manager. Renewed certificates are loaded
-                            without a restart.
+                          description: Secret of type `kubernetes.io/tls`, such as one from cert-manager.
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3638,9 +3248,7 @@ spec:
                           nullable: true
                           properties:
                             mode:
-                              description: |-
-                                Required rejects clients without a certificate; Optional accepts them. Untrusted certificates are
-                                always rejected. Default: Required.
+                              description: 'Required rejects clients without a certificate; Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
@@ -3649,13 +3257,11 @@ spec:
                               description: Secret with the CA certificates used to verify clients.
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3667,15 +3273,12 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: |-
-                            Uses the sidecar's operator-issued identity as the certificate. Only clients whose sidecar runs as one
-                            of these ServiceAccounts may connect.
+                          description: Uses the sidecar's operator-issued identity as the certificate.
                           nullable: true
                           properties:
                             accounts:
                               description: 'ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.'
                               items:
-                                description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                 type: string
@@ -3698,7 +3301,6 @@ spec:
                             hosts:
                               description: Host names and IP addresses to include in the certificate.
                               items:
-                                description: A DNS name such as s3.example.com, without scheme or port.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
@@ -3715,7 +3317,7 @@ spec:
                       - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context. If unset, trace headers are forwarded unchanged.
+                      description: Traces each request using W3C Trace Context.
                       nullable: true
                       properties:
                         export:
@@ -3727,13 +3329,11 @@ spec:
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the headers. Default: headers.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3747,23 +3347,18 @@ spec:
                               minLength: 1
                               type: string
                             tls:
-                              description: |-
-                                TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar
-                                image).
+                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
-                                  description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                                   nullable: true
                                   properties:
                                     key:
-                                      description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                       type: string
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3772,11 +3367,9 @@ spec:
                                   - name
                                   type: object
                                 clientCertificateSecret:
-                                  description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Secret.
                                       maxLength: 253
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3785,17 +3378,10 @@ spec:
                                   - name
                                   type: object
                                 identity:
-                                  description: |-
-                                    Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                    only in a site's `tls` and a TCP listener's backendTls.
                                   nullable: true
                                   properties:
                                     accounts:
-                                      description: |-
-                                        ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                        in the Services' namespaces. Required for `addresses` and `dns` backends.
                                       items:
-                                        description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                         maxLength: 317
                                         pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                         type: string
@@ -3806,24 +3392,18 @@ spec:
                                       x-kubernetes-list-type: atomic
                                   type: object
                                 insecureSkipVerify:
-                                  description: 'Disables server verification, so anyone on the path can read and modify traffic. For testing only. Default: false.'
                                   type: boolean
                                 maxVersion:
-                                  description: Maximum TLS version. Defaults to `TLSv1.3`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 minVersion:
-                                  description: Minimum TLS version. Defaults to `TLSv1.2`.
                                   enum:
                                   - TLSv1.2
                                   - TLSv1.3
                                   type: string
                                 serverName:
-                                  description: |-
-                                    Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                    `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                                   maxLength: 253
                                   nullable: true
                                   pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3850,34 +3430,26 @@ spec:
                           - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
-                          description: |-
-                            Samples one in this many new traces, chosen at random. A trace that a client started keeps the
-                            client's sampling decision. Default: 1.
+                          description: 'Samples one in this many new traces, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
                       type: object
                     trafficDistribution:
-                      description: |-
-                        Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
-                        PreferSameZone always prefers them, and None ignores zones. The zone comes from the pod label
-                        `topology.kubernetes.io/zone`, set by Kubernetes 1.35 and later. Default: Auto.
+                      description: 'Whether to prefer backends in the pod''s zone. Default: Auto.'
                       enum:
                       - Auto
                       - PreferSameZone
                       - None
                       type: string
                     trustedProxies:
-                      description: |-
-                        Networks of trusted proxies, such as an ingress controller. Their X-Forwarded-For and
-                        X-Forwarded-Proto headers determine the client address and scheme for rate limits, logs and backends.
-                        If forwardedHeaders is set, these headers are removed from untrusted requests.
+                      description: Networks of trusted proxies, such as an ingress controller.
                       items:
-                        description: A CIDR range such as 10.0.0.0/8 or fd00::/8, or a single address.
                         maxLength: 43
                         pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
                         type: string
                       maxItems: 32
+                      nullable: true
                       type: array
                       x-kubernetes-list-type: atomic
                   required:
@@ -3944,14 +3516,10 @@ spec:
                     - Never
                     type: string
                   imagePullSecrets:
-                    description: |-
-                      Secrets to add to the pod's `imagePullSecrets`, besides those in the chart value
-                      `sidecarImage.pullSecrets`.
+                    description: Secrets to add to the pod's `imagePullSecrets`, besides those in the chart value `sidecarImage.pullSecrets`.
                     items:
-                      description: A Secret with registry credentials.
                       properties:
                         name:
-                          description: Name of the Secret in the pod's namespace.
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -3965,40 +3533,32 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                   livenessProbe:
-                    description: |-
-                      Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3
-                      failures.
+                    description: Timings of the liveness probe. Defaults to a period of 10 seconds, a timeout of 5 seconds and 3 failures. See the policy reference.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the kubelet restarts the sidecar.
                         maximum: 86400.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the first probe.
                         maximum: 3600.0
                         minimum: 0.0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                     type: object
                   localMetrics:
-                    description: |-
-                      Serves the sidecar's metrics only inside the pod. To expose them to clients with a certificate, add a
-                      listener with tls.clientCa and the backend `127.0.0.1:15470`.
+                    description: Serves the sidecar's metrics only inside the pod.
                     type: boolean
                   logLevel:
                     default: info
@@ -4012,41 +3572,30 @@ spec:
                     type: string
                   mode:
                     default: Auto
-                    description: |-
-                      Native injects a Kubernetes native sidecar in initContainers. Container injects a regular container.
-                      Auto uses Native if all nodes matching the pod's nodeSelector run 1.29 or later.
+                    description: Native injects a Kubernetes native sidecar in initContainers.
                     enum:
                     - Auto
                     - Native
                     - Container
                     type: string
                   onChange:
-                    description: |-
-                      Action for running pods whose sidecar is outdated. Restart evicts them one at a time, respecting
-                      PodDisruptionBudgets, if their owner will replace them. Restart requires the chart value
-                      `eviction.enabled`. Defaults to `Ignore`.
+                    description: Action for running pods whose sidecar is outdated. Defaults to `Ignore`.
                     enum:
                     - Ignore
                     - Restart
                     type: string
                   onMissed:
-                    description: |-
-                      Action for opted-in pods that started without a sidecar. Restart works as it does for `onChange`.
-                      Defaults to `Ignore`.
+                    description: Action for opted-in pods that started without a sidecar. Defaults to `Ignore`.
                     enum:
                     - Ignore
                     - Restart
                     type: string
                   proxy:
-                    description: |-
-                      Forward proxy for the sidecar's requests to STS, cache stores and token issuers. Backends and the API
-                      server are never proxied.
+                    description: Forward proxy for the sidecar's requests to STS, cache stores and token issuers.
                     nullable: true
                     properties:
                       noProxy:
-                        description: |-
-                          Hosts that bypass the proxy: domains and IP addresses, each with an optional port, and CIDR ranges.
-                          Loopback and cluster Services need not be listed.
+                        description: 'Hosts that bypass the proxy: domains and IP addresses, each with an optional port, and CIDR ranges.'
                         items:
                           maxLength: 260
                           minLength: 1
@@ -4062,20 +3611,16 @@ spec:
                         pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                         type: string
                       urlSecret:
-                        description: |-
-                          Secret with the URL of a proxy that needs credentials, such as
-                          `http://USER:PASSWORD@proxy.example.com:3128`.
+                        description: Secret with the URL of a proxy that needs credentials, such as `http://USER:PASSWORD@proxy.example.com:3128`.
                         nullable: true
                         properties:
                           key:
                             default: url
-                            description: Key in the Secret that holds the URL.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                             type: string
                           name:
-                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4091,19 +3636,15 @@ spec:
                     default:
                       limits: {}
                       requests: {}
-                    description: CPU, memory and ephemeral storage requests and limits for the sidecar.
+                    description: CPU, memory and ephemeral storage requests and limits for the sidecar. See the policy reference.
                     properties:
                       limits:
                         default: {}
-                        description: |-
-                          Resource limits. Defaults to `128Mi` memory and no CPU limit. The default memory limit is higher with
-                          a cache or a large key-value store. A CPU limit can cause throttling.
                         properties:
                           cpu:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4114,7 +3655,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4125,7 +3665,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4135,13 +3674,11 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: Resources that the scheduler reserves. Defaults to `50m` CPU and `32Mi` memory.
                         properties:
                           cpu:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4152,7 +3689,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4163,7 +3699,6 @@ spec:
                             anyOf:
                             - {}
                             - {}
-                            description: A CPU or memory quantity, such as 50m, 1, 128Mi or 1Gi.
                             maxLength: 24
                             maximum: 999999999999999.0
                             minimum: 0.0
@@ -4180,9 +3715,7 @@ spec:
                     - message: 'requests.ephemeral-storage must not be more than limits.ephemeral-storage: raise the limit or lower the request'
                       rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage) || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage))) <= 0'
                   rollout:
-                    description: |-
-                      Rolls out a new image, from the policy or the operator, to a fraction of new pods first. If unset, all
-                      new pods get it immediately.
+                    description: Rolls out a new image, from the policy or the operator, to a fraction of new pods first.
                     nullable: true
                     properties:
                       approvedImage:
@@ -4194,60 +3727,50 @@ spec:
                         type: string
                       canary:
                         default: 10%
-                        description: Percentage of new pods that get the new image first. The rest get the previous image.
+                        description: Percentage of new pods that get the new image first.
                         maxLength: 4
                         pattern: ^([1-9][0-9]?|100)%$
                         type: string
                       proceed:
                         default: Automatic
-                        description: |-
-                          Automatic promotes the image to all new pods once `window` has elapsed. Manual waits until
-                          approvedImage names the image.
+                        description: Automatic promotes the image to all new pods once `window` has elapsed.
                         enum:
                         - Automatic
                         - Manual
                         type: string
                       window:
                         default: 10m
-                        description: |-
-                          How long the first canary pod must run before all new pods get the image. A canary pod that has
-                          completed still counts. The rollout halts if a sidecar crashes or does not start within 5 minutes.
+                        description: How long the first canary pod must run before all new pods get the image.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                     type: object
                   runAsUser:
-                    description: User ID of the sidecar. Defaults to `65532`. On OpenShift, the default is in the namespace's range.
+                    description: User ID of the sidecar. Defaults to `65532`.
                     maximum: 2147483647.0
                     minimum: 1.0
                     nullable: true
                     type: integer
                   startupProbe:
-                    description: |-
-                      Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600
-                      failures.
+                    description: Timings of the startup probe. Defaults to a period of 1 second, a timeout of 2 seconds and 600 failures. Fields as in spec.injection.livenessProbe.
                     nullable: true
                     properties:
                       failureThreshold:
-                        description: Number of consecutive failures after which the kubelet restarts the sidecar.
                         maximum: 86400.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       initialDelaySeconds:
-                        description: Seconds between the container's start and the first probe.
                         maximum: 3600.0
                         minimum: 0.0
                         nullable: true
                         type: integer
                       periodSeconds:
-                        description: Seconds between probes.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       timeoutSeconds:
-                        description: Seconds after which a probe fails.
                         maximum: 3600.0
                         minimum: 1.0
                         nullable: true
@@ -4255,14 +3778,11 @@ spec:
                     type: object
                   volumeMounts:
                     default: []
-                    description: |-
-                      Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. A pod
-                      that lacks one of them is rejected.
+                    description: Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache.
                     items:
-                      description: A pod volume mounted in the sidecar.
                       properties:
                         mountPath:
-                          description: Mount path in the sidecar. The application may use a different path.
+                          description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
                           pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -4274,7 +3794,7 @@ spec:
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
-                          description: 'Mounts the volume read-only. The sidecar can still connect to Unix sockets in the volume. Default: false.'
+                          description: 'Mounts the volume read-only. Default: false.'
                           type: boolean
                       required:
                       - mountPath
@@ -4291,10 +3811,7 @@ spec:
                     - mountPath
                     x-kubernetes-list-type: map
                   watchOwnPod:
-                    description: |-
-                      Stops the sidecar when the application exits. Jobs require this if `mode` is `Container`. It grants
-                      the pod's ServiceAccount read access to pods in the namespace. If false, the application must send
-                      `POST http://127.0.0.1:15470/quit`.
+                    description: Stops the sidecar when the application exits.
                     type: boolean
                 type: object
               kv:
@@ -4306,9 +3823,7 @@ spec:
                     - {}
                     - {}
                     default: 64Mi
-                    description: |-
-                      Memory for keys and values. Writes that do not fit get 507. In a policy, the sidecar's memory limit
-                      must be at least 32Mi higher; if you set no limit, the operator allows 64Mi of headroom.
+                    description: Memory for keys and values.
                     maxLength: 24
                     maximum: 999999999.0
                     minimum: 0.0
@@ -4327,14 +3842,12 @@ spec:
                     properties:
                       interval:
                         default: 5m
-                        description: Interval between snapshots. A snapshot is also written at shutdown.
+                        description: Interval between snapshots.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       mountPath:
-                        description: |-
-                          Directory under one of `injection.volumeMounts`, with space for twice the data. Each pod needs its own
-                          volume, as in a StatefulSet.
+                        description: Directory under one of `injection.volumeMounts`, with space for twice the data.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -4352,23 +3865,45 @@ spec:
                 - message: maxSize must be 4Mi to 64Gi
                   rule: quantity(string(self.maxSize)).compareTo(quantity('4Mi')) >= 0 && quantity(string(self.maxSize)).compareTo(quantity('64Gi')) <= 0
               mesh:
-                description: |-
-                  Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between
-                  pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they
-                  capture. Affects only new pods.
+                allOf:
+                - anyOf:
+                  - properties:
+                      allow:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        allow:
+                          not: {}
+                - anyOf:
+                  - properties:
+                      mode:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        mode:
+                          not: {}
+                description: Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they capture. Affects only new pods.
                 nullable: true
                 properties:
                   allow:
-                    description: |-
-                      The callers that each ServiceAccount admits. An account that no rule names in `to` admits every
-                      identity.
+                    description: The callers that each ServiceAccount admits.
                     items:
-                      description: Allows some ServiceAccounts to call others.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            ports:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              ports:
+                                not: {}
                       properties:
                         from:
-                          description: The callers. An empty list admits nobody.
+                          description: The callers.
                           items:
-                            description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                             maxLength: 317
                             pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                             type: string
@@ -4382,6 +3917,7 @@ spec:
                             minimum: 1.0
                             type: integer
                           maxItems: 64
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         to:
@@ -4400,6 +3936,7 @@ spec:
                       - to
                       type: object
                     maxItems: 128
+                    nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
                   exclude:
@@ -4413,18 +3950,14 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   mode:
-                    description: |-
-                      Permissive uses mutual TLS wherever both pods have a sidecar, and only counts the calls that `allow`
-                      would deny. Strict never sends plaintext to the mesh's Services and enforces `allow`. With
-                      `capture: Redirect`, Strict also closes the plaintext ports of new pods. Defaults to `Permissive`.
+                    description: Permissive uses mutual TLS wherever both pods have a sidecar, and only counts the calls that `allow` would deny. Defaults to `Permissive`.
                     enum:
                     - Permissive
                     - Strict
+                    nullable: true
                     type: string
                   namespaces:
-                    description: |-
-                      Other namespaces whose Services are captured too. Each must export its Services to this namespace
-                      with the `sidecar.io/export-to` annotation.
+                    description: Other namespaces whose Services are captured too.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -4434,11 +3967,18 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   open:
-                    description: |-
-                      Ports that accept every caller, even in plaintext, such as those for an ingress controller or
-                      Prometheus.
+                    description: Ports that accept every caller, even in plaintext, such as those for an ingress controller or Prometheus.
                     items:
-                      description: Opens ports to every caller.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            to:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              to:
+                                not: {}
                       properties:
                         ports:
                           description: Container ports to open.
@@ -4458,6 +3998,7 @@ spec:
                             pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                       required:
@@ -4469,21 +4010,16 @@ spec:
                 type: object
               podSelector:
                 default: {}
-                description: Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace.
+                description: Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace. See the policy reference.
                 properties:
                   matchExpressions:
-                    description: matchExpressions is a list of label selector requirements. The requirements are ANDed.
                     items:
-                      description: A label selector requirement is a selector that contains values, a key, and an operator that relates the key and values.
                       properties:
                         key:
-                          description: key is the label key that the selector applies to.
                           type: string
                         operator:
-                          description: operator represents a key's relationship to a set of values. Valid operators are In, NotIn, Exists and DoesNotExist.
                           type: string
                         values:
-                          description: values is an array of string values. If the operator is In or NotIn, the values array must be non-empty. If the operator is Exists or DoesNotExist, the values array must be empty. This array is replaced during a strategic merge patch.
                           items:
                             type: string
                           type: array
@@ -4495,60 +4031,64 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
-                    description: matchLabels is a map of {key,value} pairs. A single {key,value} in the matchLabels map is equivalent to an element of matchExpressions, whose key field is "key", the operator is "In", and the values array contains only "value". The requirements are ANDed.
                     type: object
                 type: object
               priority:
                 default: 0
-                description: |-
-                  If several policies select a pod, the highest priority wins. Ties go to the oldest policy, then to the
-                  first by name.
+                description: If several policies select a pod, the highest priority wins. Ties go to the oldest policy, then to the first by name.
                 format: int32
                 maximum: 1000000.0
                 minimum: -1000000.0
                 type: integer
               tcp:
-                description: |-
-                  TCP listeners that the sidecar opens for the application. Each connection is proxied unchanged to one
-                  backend.
+                description: TCP listeners that the sidecar opens for the application. Each connection is proxied unchanged to one backend.
                 items:
-                  description: A local address whose TCP connections are proxied unchanged to backends.
+                  allOf:
+                  - anyOf:
+                    - properties:
+                        backendTls:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          backendTls:
+                            not: {}
+                  - anyOf:
+                    - properties:
+                        tls:
+                          enum:
+                          - 'any but empty: set or remove this key'
+                    - not:
+                        properties:
+                          tls:
+                            not: {}
                   properties:
                     accessLog:
-                      description: Logs one line to standard output when a connection ends. Disabled by default.
+                      description: Logs one line to standard output when a connection ends.
                       nullable: true
                       properties:
                         errorsOnly:
-                          description: Logs only connections and sessions that ended abnormally. Their log lines have a `cause` field.
+                          description: Logs only connections and sessions that ended abnormally.
                           type: boolean
                         format:
-                          description: |-
-                            Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                            have the same fields. Default: Json.
+                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
-                          description: |-
-                            Logs one in this many connections or sessions, chosen at random. Abnormal terminations are always
-                            logged. Default: 1.
+                          description: 'Logs one in this many connections or sessions, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
                       type: object
                     address:
-                      description: |-
-                        Address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
-                        also serves remote clients. `unix:/path` is a Unix socket; in a policy, it must be under one of
-                        `injection.volumeMounts`. Default: 127.0.0.1.
+                      description: 'Address to listen on. Default: 127.0.0.1.'
                       maxLength: 112
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
                       type: string
                     backendLimits:
-                      description: |-
-                        Concurrency limits per backend, for this sidecar. Clients are queued if all backends are at their
-                        limit.
+                      description: Concurrency limits per backend, for this sidecar.
                       properties:
                         maxConnections:
                           description: Maximum connections per backend. Defaults to unlimited.
@@ -4557,7 +4097,7 @@ spec:
                           nullable: true
                           type: integer
                         maxQueued:
-                          description: 'Maximum queued clients. Further clients are disconnected immediately. Default: 1024.'
+                          description: 'Maximum queued clients. Default: 1024.'
                           maximum: 65536.0
                           minimum: 0.0
                           type: integer
@@ -4571,9 +4111,26 @@ spec:
                       - message: queueTimeout must be longer than zero
                         rule: '(has(self.queueTimeout) ? self.queueTimeout : ''5s'').matches(''[1-9]'')'
                     backendTls:
-                      description: |-
-                        Originates TLS to the backends and verifies their certificates on behalf of the application. If unset,
-                        traffic passes through unchanged.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            caSecret:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              caSecret:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Originates TLS to the backends and verifies their certificates on behalf of the application.
                       nullable: true
                       properties:
                         caSecret:
@@ -4581,13 +4138,11 @@ spec:
                           nullable: true
                           properties:
                             key:
-                              description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                               maxLength: 253
                               minLength: 1
                               pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                               type: string
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4600,7 +4155,6 @@ spec:
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4609,17 +4163,22 @@ spec:
                           - name
                           type: object
                         identity:
-                          description: |-
-                            Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                            only in a site's `tls` and a TCP listener's backendTls.
+                          allOf:
+                          - anyOf:
+                            - properties:
+                                accounts:
+                                  enum:
+                                  - 'any but empty: set or remove this key'
+                            - not:
+                                properties:
+                                  accounts:
+                                    not: {}
+                          description: Mutual TLS with operator-issued identities.
                           nullable: true
                           properties:
                             accounts:
-                              description: |-
-                                ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                in the Services' namespaces. Required for `addresses` and `dns` backends.
+                              description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                               items:
-                                description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                 type: string
@@ -4630,7 +4189,7 @@ spec:
                               x-kubernetes-list-type: atomic
                           type: object
                         insecureSkipVerify:
-                          description: 'Disables server verification, so anyone on the path can read and modify traffic. For testing only. Default: false.'
+                          description: 'Disables server verification, so anyone on the path can read and modify traffic. Default: false.'
                           type: boolean
                         maxVersion:
                           description: Maximum TLS version. Defaults to `TLSv1.3`.
@@ -4645,18 +4204,13 @@ spec:
                           - TLSv1.3
                           type: string
                         serverName:
-                          description: |-
-                            Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                            `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
+                          description: Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name, `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                           maxLength: 253
                           nullable: true
                           pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                           type: string
                         startTls:
-                          description: |-
-                            Negotiates TLS within the backends' protocol. Postgres uses SSLRequest, which all PostgreSQL and
-                            CockroachDB versions support. If unset, TLS starts immediately. PostgreSQL accepts that only from
-                            version 17, and only with `protocol: Postgres`.
+                          description: Negotiates TLS within the backends' protocol.
                           enum:
                           - Postgres
                           - null
@@ -4671,17 +4225,12 @@ spec:
                       - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                         rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                     backends:
-                      description: |-
-                        Backend sources, balanced as one set. If routes are set, these backends serve clients that match no
-                        route or do not use TLS; if there are no backends, such clients are disconnected. Defaults to the
-                        captured Service or host, if any.
+                      description: Backend sources, balanced as one set. Defaults to the captured Service or host, if any.
                       items:
-                        description: A source of backends. Exactly one of `service`, `addresses` and `dns` must be set.
                         properties:
                           addresses:
                             description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                             items:
-                              description: ip:port (IPv6 in brackets) or unix:/path. {1...4} is a range, so 10.9.0.{1...4}:9000 expands to four addresses.
                               maxLength: 80
                               not:
                                 not:
@@ -4710,10 +4259,7 @@ spec:
                             nullable: true
                             properties:
                               groupBy:
-                                description: |-
-                                  How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                  addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                  Defaults to `Address`.
+                                description: How addresses are grouped into backends. Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
@@ -4724,25 +4270,18 @@ spec:
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
                               port:
-                                description: |-
-                                  Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                  port.
+                                description: Port to use with each address.
                                 maximum: 65535.0
                                 minimum: 1.0
                                 type: integer
                               record:
-                                description: |-
-                                  Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                  backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                  names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
+                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
                                 type: string
                               refresh:
-                                description: |-
-                                  Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                  to `5m`.
+                                description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -4754,19 +4293,15 @@ spec:
                             - message: 'port is required for address records, and must be left out with record: Srv'
                               rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service.
+                            description: The endpoints of a Kubernetes Service. Fields as in spec.http.service.
                             nullable: true
                             properties:
                               name:
-                                description: Name of the Service.
                                 maxLength: 63
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               namespace:
-                                description: |-
-                                  Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                  allow access with the `sidecar.io/export-to` annotation.
                                 maxLength: 63
                                 minLength: 1
                                 nullable: true
@@ -4776,7 +4311,6 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: Number or name of the Service port (not the target port).
                                 maxLength: 63
                                 maximum: 65535.0
                                 minimum: 1.0
@@ -4787,9 +4321,7 @@ spec:
                             - port
                             type: object
                           weight:
-                            description: |-
-                              Weight of each backend from this source, relative to the other backends of the site. A backend with
-                              weight 0 gets no new requests, but finishes those in flight. Default: 1.
+                            description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                             maximum: 1000.0
                             minimum: 0.0
                             type: integer
@@ -4801,10 +4333,7 @@ spec:
                       type: array
                       x-kubernetes-list-type: atomic
                     balance:
-                      description: |-
-                        Load balancing algorithm. LeastConnections picks the backend with the fewest connections relative to
-                        its weight. TwoChoices picks the less loaded of two random backends. RoundRobin rotates through all
-                        backends. Random picks a backend at random. SourceHash hashes the client address. Default: LeastConnections.
+                      description: 'Load balancing algorithm. Default: LeastConnections.'
                       enum:
                       - LeastConnections
                       - TwoChoices
@@ -4813,21 +4342,25 @@ spec:
                       - SourceHash
                       type: string
                     connectTries:
-                      description: |-
-                        Number of backends to try before disconnecting the client. Backends that refuse the connection or are
-                        unroutable do not count. Default: 3.
+                      description: 'Number of backends to try before disconnecting the client. Default: 3.'
                       maximum: 100.0
                       minimum: 1.0
                       type: integer
                     health:
-                      description: |-
-                        Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is
-                        set.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            tls:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              tls:
+                                not: {}
+                      description: Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is set.
                       properties:
                         enabled:
-                          description: |-
-                            Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
-                            connects (see outlierDetection). Default: true.
+                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
                           description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
@@ -4835,9 +4368,7 @@ spec:
                           minimum: 1.0
                           type: integer
                         http:
-                          description: |-
-                            Sends an HTTP GET, often to another port. For example, CockroachDB reports draining at
-                            `/health?ready=1`, which a TCP connect check cannot detect.
+                          description: Sends an HTTP GET, often to another port.
                           nullable: true
                           properties:
                             expectedStatuses:
@@ -4846,7 +4377,6 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: A status code such as 200, or a range such as 200-299.
                                 maxLength: 7
                                 maximum: 599.0
                                 minimum: 100.0
@@ -4886,24 +4416,18 @@ spec:
                           minimum: 0.0
                           type: integer
                         mysql:
-                          description: |-
-                            Logs in to a MySQL or MariaDB server. Use this instead of a TCP connect, because these servers block
-                            hosts that connect without logging in.
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
-                              description: |-
-                                User to log in as. Create this user with no password and no privileges, or the server will log every
-                                check. Default: sidecar.
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
-                          description: |-
-                            Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. This
-                            prevents an outage when load makes all checks fail. Backends in the wrong role are never used. Default: true.
+                          description: 'Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. Default: true.'
                           type: boolean
                         port:
                           description: Port to send checks to. Defaults to the backend's port.
@@ -4912,9 +4436,7 @@ spec:
                           nullable: true
                           type: integer
                         postgres:
-                          description: |-
-                            Checks that a PostgreSQL server accepts sessions, and optionally its role. Passwords use SCRAM or MD5,
-                            or cleartext only over TLS.
+                          description: Checks that a PostgreSQL server accepts sessions, and optionally its role.
                           nullable: true
                           properties:
                             database:
@@ -4925,17 +4447,15 @@ spec:
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
-                              description: Secret with the password. Changes take effect within about a minute.
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password. A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4944,9 +4464,7 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Logs in and requires this role. Primary accepts writes; Replica is in recovery and read-only. A server
-                                in another role gets no traffic, even if it is the only one.
+                              description: Logs in and requires this role.
                               enum:
                               - Primary
                               - Replica
@@ -4954,30 +4472,26 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: 'User to log in as. The user requires only the CONNECT privilege. Default: sidecar.'
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
-                          description: |-
-                            Checks that a Redis server responds, and optionally its role. The password is sent in cleartext, so
-                            use TLS on untrusted networks.
+                          description: Checks that a Redis server responds, and optionally its role.
                           nullable: true
                           properties:
                             passwordSecret:
-                              description: Secret with the password. Changes take effect within about a minute.
+                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password. A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -4986,9 +4500,7 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Requires this role, as reported by ROLE. Master accepts writes; Replica replicates from a master. A
-                                server in another role gets no traffic, even if it is the only one.
+                              description: Requires this role, as reported by ROLE.
                               enum:
                               - Master
                               - Replica
@@ -5012,23 +4524,18 @@ spec:
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         tls:
-                          description: |-
-                            TLS settings for the check, overriding backendTls. Use them when the application, not the sidecar,
-                            originates TLS. PostgreSQL checks negotiate TLS with SSLRequest.
+                          description: TLS settings for the check, overriding backendTls. Fields as in spec.tcp.backendTls.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5037,11 +4544,9 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5050,17 +4555,10 @@ spec:
                               - name
                               type: object
                             identity:
-                              description: |-
-                                Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                only in a site's `tls` and a TCP listener's backendTls.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: |-
-                                    ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                    in the Services' namespaces. Required for `addresses` and `dns` backends.
                                   items:
-                                    description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                     maxLength: 317
                                     pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                     type: string
@@ -5071,24 +4569,18 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone on the path can read and modify traffic. For testing only. Default: false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: |-
-                                Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -5102,29 +4594,25 @@ spec:
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                             rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                         udp:
-                          description: Sends a datagram and waits for a reply. Only for UDP listeners.
+                          description: Sends a datagram and waits for a reply. See the policy reference.
                           nullable: true
                           properties:
                             expect:
-                              description: Expected reply prefix, as text. If neither `expect` nor `expectHex` is set, any reply passes.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
-                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
-                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
-                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -5136,9 +4624,7 @@ spec:
                           - message: 'expect and expectHex cannot both be set: remove one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
-                          description: |-
-                            Number of consecutive failed checks that mark a backend down. With 1, detection takes at most
-                            `interval` plus `timeout`. Default: 1.
+                          description: 'Number of consecutive failed checks that mark a backend down. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -5153,10 +4639,7 @@ spec:
                       - message: 'checks take their identity from backendTls: remove tls.identity'
                         rule: '!has(self.tls) || !has(self.tls.identity)'
                     hostnames:
-                      description: |-
-                        Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
-                        resolves to this listener, so its other ports work only if other listeners serve them. Use one
-                        listener per name.
+                      description: Intercepts traffic to an external host such as `db.example.com` on `port`.
                       items:
                         maxLength: 253
                         minLength: 1
@@ -5175,9 +4658,7 @@ spec:
                       description: 'TCP keepalive: detects dead peers on idle connections.'
                       properties:
                         after:
-                          description: |-
-                            Idle time before the first probe. Set it below the idle timeout of any firewalls and cloud load
-                            balancers on the path. Default: 30s.
+                          description: 'Idle time before the first probe. Default: 30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -5202,37 +4683,27 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     onBackendDown:
-                      description: |-
-                        How to handle open connections to a backend that is marked down. Keep leaves them open. Close closes
-                        them, so that clients reconnect to another backend. Default: Keep.
+                      description: 'How to handle open connections to a backend that is marked down. Default: Keep.'
                       enum:
                       - Keep
                       - Close
                       type: string
                     outlierDetection:
-                      description: |-
-                        Passive health checks. Temporarily ejects a backend after consecutive failures while other backends
-                        succeed. A failure is a connection that is refused, or dropped before the backend's first byte.
+                      description: Passive health checks. Fields as in spec.http.outlierDetection.
                       properties:
                         baseEjectionTime:
-                          description: 'Duration of the first ejection. Each consecutive ejection is longer by this amount. Default: 30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         consecutiveErrors:
-                          description: 'Number of consecutive failures that eject a backend. 0 disables ejection. Default: 5.'
                           maximum: 1000.0
                           minimum: 0.0
                           type: integer
                         maxEjectedPercent:
-                          description: |-
-                            Maximum percentage of a site's usable backends that can be ejected, rounded down. For example, 50
-                            allows one ejection among two or three backends. The last backend of the last site is never ejected. Default: 50.
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
                         maxEjectionTime:
-                          description: 'Maximum duration of an ejection. Default: 5m.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -5241,9 +4712,7 @@ spec:
                       - message: baseEjectionTime must be longer than zero and at most maxEjectionTime
                         rule: '(has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'').matches(''[1-9]'') && duration((has(self.baseEjectionTime) ? self.baseEjectionTime : ''30s'')) <= duration((has(self.maxEjectionTime) ? self.maxEjectionTime : ''5m''))'
                     port:
-                      description: |-
-                        Port to listen on. Omit it for a Unix socket, and in a policy if `service` is set. Port 15470 is
-                        reserved.
+                      description: Port to listen on.
                       maximum: 65535.0
                       minimum: 1.0
                       nullable: true
@@ -5252,26 +4721,20 @@ spec:
                       - message: 'port must not be 15470, where the sidecar serves /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     protocol:
-                      description: |-
-                        Application protocol to inspect. If unset, traffic is not inspected. With Postgres, cancel requests
-                        reach the server that runs the query. Setting `startTls` implies this field.
+                      description: Application protocol to inspect.
                       enum:
                       - Postgres
                       - null
                       nullable: true
                       type: string
                     proxyProtocol:
-                      description: PROXY protocol settings. Proxies use this protocol to pass on the client address.
+                      description: PROXY protocol settings.
                       properties:
                         accept:
-                          description: |-
-                            Requires a PROXY protocol v1 or v2 header and closes connections without one. Clients can claim any
-                            address, so use it only if nothing but a proxy can reach the listener. Default: false.
+                          description: 'Requires a PROXY protocol v1 or v2 header and closes connections without one. Default: false.'
                           type: boolean
                         send:
-                          description: |-
-                            PROXY protocol version to send to backends, before any TLS handshake. If unset, they see the sidecar's
-                            address.
+                          description: PROXY protocol version to send to backends, before any TLS handshake.
                           enum:
                           - V1
                           - V2
@@ -5280,9 +4743,7 @@ spec:
                           type: string
                       type: object
                     rebalance:
-                      description: |-
-                        When a backend joins or recovers, closes excess connections to other backends, longest idle first, so
-                        that clients reconnect. If unset, existing connections stay where they are.
+                      description: When a backend joins or recovers, closes excess connections to other backends, longest idle first, so that clients reconnect.
                       nullable: true
                       properties:
                         connectionsPerSecond:
@@ -5291,10 +4752,7 @@ spec:
                           minimum: 1.0
                           type: integer
                         quiet:
-                          description: |-
-                            Minimum idle time before rebalancing closes a connection. To avoid interrupting a query, the last data
-                            must have come from the backend. Closing rolls back an open transaction, so set this above the longest
-                            pause within a transaction. Default: 5s.
+                          description: 'Minimum idle time before rebalancing closes a connection. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -5305,17 +4763,13 @@ spec:
                     routes:
                       description: Routes connections by TLS server name (SNI), without terminating TLS.
                       items:
-                        description: Backends for connections with a matching TLS server name.
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
+                            description: Backend sources, balanced as one set. Fields as in spec.tcp.backends.
                             items:
-                              description: A source of backends. Exactly one of `service`, `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path. {1...4} is a range, so 10.9.0.{1...4}:9000 expands to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -5340,43 +4794,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -5388,19 +4826,14 @@ spec:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
                                     rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -5410,7 +4843,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port (not the target port).
                                       maxLength: 63
                                       maximum: 65535.0
                                       minimum: 1.0
@@ -5421,9 +4853,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000.0
                                   minimum: 0.0
                                   type: integer
@@ -5445,11 +4874,8 @@ spec:
                             - message: '"all" is reserved for connections without a route: choose another name'
                               rule: self != 'all'
                           serverNames:
-                            description: |-
-                              Server names to match, such as `a.example.com`, or `*.example.com` for all subdomains. Exact names win
-                              over wildcards, and longer wildcards over shorter ones. Names must be unique across routes.
+                            description: Server names to match, such as `a.example.com`, or `*.example.com` for all subdomains.
                             items:
-                              description: A server name such as a.example.com, or *.example.com for subdomains.
                               maxLength: 253
                               pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
                               type: string
@@ -5469,22 +4895,15 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: |-
-                        Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
-                        change. Omit `address` and `port`. The Service's other ports are passed through. Requires
-                        `injection.mode` to resolve to `Native`, and affects only new pods.
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change. Fields as in spec.http.service.'
                       nullable: true
                       properties:
                         name:
-                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: |-
-                            Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                            allow access with the `sidecar.io/export-to` annotation.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -5494,7 +4913,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Number or name of the Service port (not the target port).
                           maxLength: 63
                           maximum: 65535.0
                           minimum: 1.0
@@ -5505,21 +4923,15 @@ spec:
                       - port
                       type: object
                     sites:
-                      description: |-
-                        Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
-                        connections.
+                      description: Sites in failover order, instead of `backends`.
                       items:
-                        description: A group of backends in the failover order of a TCP or UDP listener.
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
+                            description: Backend sources, balanced as one set. Fields as in spec.tcp.backends.
                             items:
-                              description: A source of backends. Exactly one of `service`, `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path. {1...4} is a range, so 10.9.0.{1...4}:9000 expands to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -5544,43 +4956,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -5592,19 +4988,14 @@ spec:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
                                     rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -5614,7 +5005,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port (not the target port).
                                       maxLength: 63
                                       maximum: 65535.0
                                       minimum: 1.0
@@ -5625,9 +5015,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000.0
                                   minimum: 0.0
                                   type: integer
@@ -5659,9 +5046,7 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     slowStart:
-                      description: |-
-                        Time over which a new or recovered backend ramps up from 10% to its full share of new connections.
-                        Disabled by default.
+                      description: Time over which a new or recovered backend ramps up from 10% to its full share of new connections.
                       maxLength: 32
                       nullable: true
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -5670,22 +5055,17 @@ spec:
                       description: Connection timeouts.
                       properties:
                         connect:
-                          description: 'Timeout for connecting to a backend, including TLS. Another backend is then tried. Default: 5s.'
+                          description: 'Timeout for connecting to a backend, including TLS. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: |-
-                            Closes a connection with no traffic in either direction for this long. Pooled connections can be idle
-                            for a long time. `0s` disables the timeout. Default: 1h.
+                          description: 'Closes a connection with no traffic in either direction for this long. Default: 1h.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         user:
-                          description: |-
-                            Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long
-                            because the peer is dead or not reading. If unset, the kernel drops dead peers after about 15 minutes,
-                            and stalled readers are subject to `idle`.
+                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long because the peer is dead or not reading.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -5695,17 +5075,33 @@ spec:
                       - message: connect and user must be longer than zero
                         rule: '(has(self.connect) ? self.connect : ''5s'').matches(''[1-9]'') && (!has(self.user) || self.user.matches(''[1-9]''))'
                     tls:
-                      description: Terminates client TLS. If unset, traffic passes through unchanged, encrypted or not.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            clientCa:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              clientCa:
+                                not: {}
+                      - anyOf:
+                        - properties:
+                            identity:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              identity:
+                                not: {}
+                      description: Terminates client TLS.
                       nullable: true
                       properties:
                         certificateSecret:
-                          description: |-
-                            Secret of type `kubernetes.io/tls`, such as one from cert-manager. Renewed certificates are loaded
-                            without a restart.
+                          description: Secret of type `kubernetes.io/tls`, such as one from cert-manager.
                           nullable: true
                           properties:
                             name:
-                              description: Name of the Secret.
                               maxLength: 253
                               minLength: 1
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5714,28 +5110,22 @@ spec:
                           - name
                           type: object
                         clientCa:
-                          description: Requests client certificates (mutual TLS).
+                          description: Requests client certificates (mutual TLS). Fields as in spec.http.tls.clientCa.
                           nullable: true
                           properties:
                             mode:
-                              description: |-
-                                Required rejects clients without a certificate; Optional accepts them. Untrusted certificates are
-                                always rejected. Default: Required.
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
-                              description: Secret with the CA certificates used to verify clients.
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -5747,15 +5137,11 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: |-
-                            Uses the sidecar's operator-issued identity as the certificate. Only clients whose sidecar runs as one
-                            of these ServiceAccounts may connect.
+                          description: Uses the sidecar's operator-issued identity as the certificate. Fields as in spec.http.tls.identity.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.'
                               items:
-                                description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                 type: string
@@ -5772,21 +5158,17 @@ spec:
                           - TLSv1.3
                           type: string
                         plainText:
-                          description: |-
-                            How to handle clients that do not request TLS. Refuse returns an error that asks for TLS. Allow serves
-                            them in plaintext without a certificate, regardless of `clientCa`. Defaults to `Refuse`.
+                          description: How to handle clients that do not request TLS. Defaults to `Refuse`.
                           enum:
                           - Refuse
                           - Allow
                           type: string
                         selfSigned:
-                          description: Uses a self-signed certificate that each sidecar generates at startup.
+                          description: Uses a self-signed certificate that each sidecar generates at startup. Fields as in spec.http.tls.selfSigned.
                           nullable: true
                           properties:
                             hosts:
-                              description: Host names and IP addresses to include in the certificate.
                               items:
-                                description: A DNS name such as s3.example.com, without scheme or port.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
@@ -5797,10 +5179,7 @@ spec:
                           - hosts
                           type: object
                         startTls:
-                          description: |-
-                            Lets clients negotiate TLS within their protocol. Postgres uses SSLRequest, which all clients support
-                            (`sslmode=require` or stricter), and also accepts direct TLS (`sslnegotiation=direct`). If unset, TLS
-                            starts with the first byte.
+                          description: Lets clients negotiate TLS within their protocol.
                           enum:
                           - Postgres
                           - null
@@ -5813,9 +5192,7 @@ spec:
                       - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     trafficDistribution:
-                      description: |-
-                        Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
-                        PreferSameZone always prefers them, and None ignores zones. Default: Auto.
+                      description: 'Whether to prefer backends in the pod''s zone. Default: Auto.'
                       enum:
                       - Auto
                       - PreferSameZone
@@ -5858,51 +5235,36 @@ spec:
                 - message: 'two listeners must not capture the same name and port: remove one of them'
                   rule: self.all(a, (!has(a.service) || self.exists_one(b, has(b.service) && a.service == b.service)) && (!has(a.hostnames) || self.exists_one(b, has(b.hostnames) && a.port == b.port && a.hostnames == b.hostnames)))
               udp:
-                description: |-
-                  UDP listeners that the sidecar opens for the application. Each client's datagrams are proxied to one
-                  backend.
+                description: UDP listeners that the sidecar opens for the application. Each client's datagrams are proxied to one backend.
                 items:
-                  description: A local address whose UDP datagrams are proxied to backends.
                   properties:
                     accessLog:
-                      description: Logs one line to standard output when a session ends. Disabled by default.
+                      description: Logs one line to standard output when a session ends. Fields as in spec.tcp.accessLog.
                       nullable: true
                       properties:
                         errorsOnly:
-                          description: Logs only connections and sessions that ended abnormally. Their log lines have a `cause` field.
                           type: boolean
                         format:
-                          description: |-
-                            Log format. Json writes one object per line, and Text writes space-separated `name=value` pairs. Both
-                            have the same fields. Default: Json.
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
-                          description: |-
-                            Logs one in this many connections or sessions, chosen at random. Abnormal terminations are always
-                            logged. Default: 1.
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
                       type: object
                     address:
-                      description: |-
-                        IP address to listen on. `127.0.0.1` serves only local clients, such as the application, and `0.0.0.0`
-                        also serves remote clients. Default: 127.0.0.1.
+                      description: 'IP address to listen on. Default: 127.0.0.1.'
                       maxLength: 15
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1)$
                       type: string
                     backends:
-                      description: Backend sources, balanced as one set. Defaults to the captured Service or host.
+                      description: Backend sources, balanced as one set. Defaults to the captured Service or host. Fields as in spec.tcp.backends.
                       items:
-                        description: A source of backends. Exactly one of `service`, `addresses` and `dns` must be set.
                         properties:
                           addresses:
-                            description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                             items:
-                              description: ip:port (IPv6 in brackets) or unix:/path. {1...4} is a range, so 10.9.0.{1...4}:9000 expands to four addresses.
                               maxLength: 80
                               not:
                                 not:
@@ -5927,43 +5289,27 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           dns:
-                            description: The addresses of a DNS name, re-resolved when its TTL expires.
                             nullable: true
                             properties:
                               groupBy:
-                                description: |-
-                                  How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                  addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
                                 type: string
                               host:
-                                description: DNS name to resolve.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
                               port:
-                                description: |-
-                                  Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                  port.
                                 maximum: 65535.0
                                 minimum: 1.0
                                 type: integer
                               record:
-                                description: |-
-                                  Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                  backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                  names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
                                 type: string
                               refresh:
-                                description: |-
-                                  Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                  to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -5975,19 +5321,14 @@ spec:
                             - message: 'port is required for address records, and must be left out with record: Srv'
                               rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service.
                             nullable: true
                             properties:
                               name:
-                                description: Name of the Service.
                                 maxLength: 63
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               namespace:
-                                description: |-
-                                  Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                  allow access with the `sidecar.io/export-to` annotation.
                                 maxLength: 63
                                 minLength: 1
                                 nullable: true
@@ -5997,7 +5338,6 @@ spec:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: Number or name of the Service port (not the target port).
                                 maxLength: 63
                                 maximum: 65535.0
                                 minimum: 1.0
@@ -6008,9 +5348,6 @@ spec:
                             - port
                             type: object
                           weight:
-                            description: |-
-                              Weight of each backend from this source, relative to the other backends of the site. A backend with
-                              weight 0 gets no new requests, but finishes those in flight. Default: 1.
                             maximum: 1000.0
                             minimum: 0.0
                             type: integer
@@ -6023,7 +5360,7 @@ spec:
                       type: array
                       x-kubernetes-list-type: atomic
                     balance:
-                      description: 'Load balancing algorithm for client sessions. LeastConnections treats each session as a connection. Default: LeastConnections.'
+                      description: 'Load balancing algorithm for client sessions. Default: LeastConnections.'
                       enum:
                       - LeastConnections
                       - TwoChoices
@@ -6032,34 +5369,33 @@ spec:
                       - SourceHash
                       type: string
                     health:
-                      description: |-
-                        Active health checks for each backend: a datagram, or a TCP or HTTP check on `port`. Disabled by
-                        default. UDP alone does not reveal whether a server is listening.
+                      allOf:
+                      - anyOf:
+                        - properties:
+                            tls:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              tls:
+                                not: {}
+                      description: 'Active health checks for each backend: a datagram, or a TCP or HTTP check on `port`. Fields as in spec.tcp.health.'
                       nullable: true
                       properties:
                         enabled:
-                          description: |-
-                            Enables active health checks. If they are disabled, a backend is only ejected temporarily after failed
-                            connects (see outlierDetection). Default: true.
                           type: boolean
                         healthyThreshold:
-                          description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
                         http:
-                          description: |-
-                            Sends an HTTP GET, often to another port. For example, CockroachDB reports draining at
-                            `/health?ready=1`, which a TCP connect check cannot detect.
                           nullable: true
                           properties:
                             expectedStatuses:
-                              description: 'Status codes that count as healthy, each a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - {}
                                 - {}
-                                description: A status code such as 200, or a range such as 200-299.
                                 maxLength: 7
                                 maximum: 599.0
                                 minimum: 100.0
@@ -6073,14 +5409,12 @@ spec:
                               - message: a range must be ascending, with the smaller code first, as in 200-299
                                 rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                             host:
-                              description: Host header. Defaults to the backend's address.
                               maxLength: 259
                               minLength: 1
                               nullable: true
                               pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
                               type: string
                             path:
-                              description: Path to request.
                               maxLength: 1024
                               minLength: 1
                               pattern: ^/[!-~]*$
@@ -6089,66 +5423,47 @@ spec:
                           - path
                           type: object
                         interval:
-                          description: 'Interval between checks of a backend. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         jitterPercent:
-                          description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
                         mysql:
-                          description: |-
-                            Logs in to a MySQL or MariaDB server. Use this instead of a TCP connect, because these servers block
-                            hosts that connect without logging in.
                           nullable: true
                           properties:
                             user:
-                              description: |-
-                                User to log in as. Create this user with no password and no privileges, or the server will log every
-                                check. Default: sidecar.
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         panic:
-                          description: |-
-                            Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. This
-                            prevents an outage when load makes all checks fail. Backends in the wrong role are never used. Default: true.
                           type: boolean
                         port:
-                          description: Port to send checks to. Defaults to the backend's port.
                           maximum: 65535.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         postgres:
-                          description: |-
-                            Checks that a PostgreSQL server accepts sessions, and optionally its role. Passwords use SCRAM or MD5,
-                            or cleartext only over TLS.
                           nullable: true
                           properties:
                             database:
-                              description: Database to connect to. Defaults to the user name.
                               maxLength: 128
                               minLength: 1
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
-                              description: Secret with the password. Changes take effect within about a minute.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password. A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -6157,9 +5472,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Logs in and requires this role. Primary accepts writes; Replica is in recovery and read-only. A server
-                                in another role gets no traffic, even if it is the only one.
                               enum:
                               - Primary
                               - Replica
@@ -6167,30 +5479,23 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: 'User to log in as. The user requires only the CONNECT privilege. Default: sidecar.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
-                          description: |-
-                            Checks that a Redis server responds, and optionally its role. The password is sent in cleartext, so
-                            use TLS on untrusted networks.
                           nullable: true
                           properties:
                             passwordSecret:
-                              description: Secret with the password. Changes take effect within about a minute.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the password. A trailing newline is ignored. Default: password.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -6199,9 +5504,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: |-
-                                Requires this role, as reported by ROLE. Master accepts writes; Replica replicates from a master. A
-                                server in another role gets no traffic, even if it is the only one.
                               enum:
                               - Master
                               - Replica
@@ -6209,7 +5511,6 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               minLength: 1
                               nullable: true
@@ -6220,28 +5521,21 @@ spec:
                           - message: user needs passwordSecret
                             rule: '!has(self.user) || has(self.passwordSecret)'
                         timeout:
-                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         tls:
-                          description: |-
-                            TLS settings for the check, overriding backendTls. Use them when the application, not the sidecar,
-                            originates TLS. PostgreSQL checks negotiate TLS with SSLRequest.
                           nullable: true
                           properties:
                             caSecret:
-                              description: Secret with the CA certificates used to verify the server. Defaults to the Mozilla root CAs.
                               nullable: true
                               properties:
                                 key:
-                                  description: 'Key in the Secret that holds the PEM certificates. Default: ca.crt.'
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[-_A-Za-z0-9][-._A-Za-z0-9]*$
                                   type: string
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -6250,11 +5544,9 @@ spec:
                               - name
                               type: object
                             clientCertificateSecret:
-                              description: Secret of type `kubernetes.io/tls` with a client certificate, for servers that require one.
                               nullable: true
                               properties:
                                 name:
-                                  description: Name of the Secret.
                                   maxLength: 253
                                   minLength: 1
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
@@ -6263,17 +5555,10 @@ spec:
                               - name
                               type: object
                             identity:
-                              description: |-
-                                Mutual TLS with operator-issued identities. The backend pods need a listener with tls.identity. Valid
-                                only in a site's `tls` and a TCP listener's backendTls.
                               nullable: true
                               properties:
                                 accounts:
-                                  description: |-
-                                    ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts
-                                    in the Services' namespaces. Required for `addresses` and `dns` backends.
                                   items:
-                                    description: A ServiceAccount as NAMESPACE/NAME, such as shop/web, or shop/* for a whole namespace.
                                     maxLength: 317
                                     pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
                                     type: string
@@ -6284,24 +5569,18 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             insecureSkipVerify:
-                              description: 'Disables server verification, so anyone on the path can read and modify traffic. For testing only. Default: false.'
                               type: boolean
                             maxVersion:
-                              description: Maximum TLS version. Defaults to `TLSv1.3`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             minVersion:
-                              description: Minimum TLS version. Defaults to `TLSv1.2`.
                               enum:
                               - TLSv1.2
                               - TLSv1.3
                               type: string
                             serverName:
-                              description: |-
-                                Name to verify in the server's certificate and send as SNI. Defaults to the server's DNS name,
-                                `NAME.NAMESPACE.svc` for a Service, or the IP of a static address.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -6315,29 +5594,24 @@ spec:
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                             rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                         udp:
-                          description: Sends a datagram and waits for a reply. Only for UDP listeners.
                           nullable: true
                           properties:
                             expect:
-                              description: Expected reply prefix, as text. If neither `expect` nor `expectHex` is set, any reply passes.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             expectHex:
-                              description: Expected reply prefix, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
                               type: string
                             send:
-                              description: Payload to send, as text.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
                               type: string
                             sendHex:
-                              description: Payload to send, as hex.
                               maxLength: 2048
                               nullable: true
                               pattern: ^([0-9A-Fa-f]{2})+$
@@ -6349,9 +5623,6 @@ spec:
                           - message: 'expect and expectHex cannot both be set: remove one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
-                          description: |-
-                            Number of consecutive failed checks that mark a backend down. With 1, detection takes at most
-                            `interval` plus `timeout`. Default: 1.
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -6366,10 +5637,7 @@ spec:
                       - message: 'checks take their identity from backendTls: remove tls.identity'
                         rule: '!has(self.tls) || !has(self.tls.identity)'
                     hostnames:
-                      description: |-
-                        Intercepts traffic to an external host such as `db.example.com` on `port`. Inside the pod, the name
-                        resolves to this listener, so its other ports work only if other listeners serve them. Use one
-                        listener per name.
+                      description: Intercepts traffic to an external host such as `db.example.com` on `port`.
                       items:
                         maxLength: 253
                         minLength: 1
@@ -6385,7 +5653,7 @@ spec:
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     maxSessions:
-                      description: 'Maximum concurrent sessions. At the limit, each new session evicts the longest-idle one. Default: 16384.'
+                      description: 'Maximum concurrent sessions. Default: 16384.'
                       maximum: 1048576.0
                       minimum: 1.0
                       type: integer
@@ -6396,27 +5664,20 @@ spec:
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     port:
-                      description: Port to listen on. In a policy, omit it if `service` is set.
+                      description: Port to listen on.
                       maximum: 65535.0
                       minimum: 1.0
                       type: integer
                     service:
-                      description: |-
-                        Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not
-                        change. Omit `address` and `port`. The Service's other ports are passed through. Requires
-                        `injection.mode` to resolve to `Native`, and affects only new pods.
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change. Fields as in spec.http.service.'
                       nullable: true
                       properties:
                         name:
-                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: |-
-                            Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                            allow access with the `sidecar.io/export-to` annotation.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -6426,7 +5687,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Number or name of the Service port (not the target port).
                           maxLength: 63
                           maximum: 65535.0
                           minimum: 1.0
@@ -6445,21 +5705,14 @@ spec:
                       - message: sessionTimeout must be longer than zero
                         rule: self.matches('[1-9]')
                     sites:
-                      description: |-
-                        Sites in failover order, instead of `backends`. The first site with a healthy backend receives all new
-                        sessions. Set `health` too, so that the sidecar can tell when a site is down.
+                      description: Sites in failover order, instead of `backends`. Fields as in spec.tcp.sites.
                       items:
-                        description: A group of backends in the failover order of a TCP or UDP listener.
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set.
                             items:
-                              description: A source of backends. Exactly one of `service`, `addresses` and `dns` must be set.
                               properties:
                                 addresses:
-                                  description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                                   items:
-                                    description: ip:port (IPv6 in brackets) or unix:/path. {1...4} is a range, so 10.9.0.{1...4}:9000 expands to four addresses.
                                     maxLength: 80
                                     not:
                                       not:
@@ -6484,43 +5737,27 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 dns:
-                                  description: The addresses of a DNS name, re-resolved when its TTL expires.
                                   nullable: true
                                   properties:
                                     groupBy:
-                                      description: |-
-                                        How addresses are grouped into backends. Address makes each address a backend. ReverseName groups
-                                        addresses with the same PTR name and tries them in order, so that a dual-stack server counts once.
-                                        Defaults to `Address`.
                                       enum:
                                       - Address
                                       - ReverseName
                                       type: string
                                     host:
-                                      description: DNS name to resolve.
                                       maxLength: 253
                                       pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                       type: string
                                     port:
-                                      description: |-
-                                        Port to use with each address. Required for address records; omit it for SRV records, which include a
-                                        port.
                                       maximum: 65535.0
                                       minimum: 1.0
                                       type: integer
                                     record:
-                                      description: |-
-                                        Record type. With Addresses, each A and AAAA record is a backend. With Srv, each SRV record is a
-                                        backend with its own port and weight. Only the most preferred SRV priority that resolves is used. SRV
-                                        names look like `_postgresql._tcp.db.example.com`. Defaults to `Addresses`.
                                       enum:
                                       - Addresses
                                       - Srv
                                       type: string
                                     refresh:
-                                      description: |-
-                                        Maximum time between lookups, regardless of the TTL. Lookups happen at most once per second. Defaults
-                                        to `5m`.
                                       maxLength: 32
                                       nullable: true
                                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -6532,19 +5769,14 @@ spec:
                                   - message: 'port is required for address records, and must be left out with record: Srv'
                                     rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                                 service:
-                                  description: The endpoints of a Kubernetes Service.
                                   nullable: true
                                   properties:
                                     name:
-                                      description: Name of the Service.
                                       maxLength: 63
                                       minLength: 1
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     namespace:
-                                      description: |-
-                                        Namespace of the Service. Defaults to the policy's namespace. A namespace other than the policy's must
-                                        allow access with the `sidecar.io/export-to` annotation.
                                       maxLength: 63
                                       minLength: 1
                                       nullable: true
@@ -6554,7 +5786,6 @@ spec:
                                       anyOf:
                                       - {}
                                       - {}
-                                      description: Number or name of the Service port (not the target port).
                                       maxLength: 63
                                       maximum: 65535.0
                                       minimum: 1.0
@@ -6565,9 +5796,6 @@ spec:
                                   - port
                                   type: object
                                 weight:
-                                  description: |-
-                                    Weight of each backend from this source, relative to the other backends of the site. A backend with
-                                    weight 0 gets no new requests, but finishes those in flight. Default: 1.
                                   maximum: 1000.0
                                   minimum: 0.0
                                   type: integer
@@ -6580,7 +5808,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           name:
-                            description: Name of the site in logs and metrics.
                             maxLength: 63
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -6599,9 +5826,7 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     trafficDistribution:
-                      description: |-
-                        Whether to prefer backends in the pod's zone. Auto follows the Service's trafficDistribution.
-                        PreferSameZone always prefers them, and None ignores zones. Default: Auto.
+                      description: 'Whether to prefer backends in the pod''s zone. Default: Auto.'
                       enum:
                       - Auto
                       - PreferSameZone
@@ -6669,31 +5894,22 @@ spec:
             properties:
               conditions:
                 default: []
-                description: |-
-                  Accepted, ResolvedRefs, Programmed and Ready are always present. Healthy, Enforced and Replaced appear
-                  only when not True, Conflicted only when True, and MutualTLS only with a mesh. Messages suggest a fix.
+                description: Accepted, ResolvedRefs, Programmed and Ready are always present. See the policy reference.
                 items:
-                  description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
                     lastTransitionTime:
-                      description: lastTransitionTime is the last time the condition transitioned from one status to another. This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
                       format: date-time
                       type: string
                     message:
-                      description: message is a human readable message indicating details about the transition. This may be an empty string.
                       type: string
                     observedGeneration:
-                      description: observedGeneration represents the .metadata.generation that the condition was set based upon. For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date with respect to the current state of the instance.
                       format: int64
                       type: integer
                     reason:
-                      description: reason contains a programmatic identifier indicating the reason for the condition's last transition. Producers of specific condition types may define expected values and meanings for this field, and whether the values are considered a guaranteed API. The value should be a CamelCase string. This field may not be empty.
                       type: string
                     status:
-                      description: status of the condition, one of True, False, Unknown.
                       type: string
                     type:
-                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
                       type: string
                   required:
                   - lastTransitionTime
@@ -6721,9 +5937,7 @@ spec:
                 description: Counts of the pods that this policy applies to.
                 properties:
                   behind:
-                    description: |-
-                      Matched pods whose sidecar container is up to date but is not running the current configuration. See
-                      the Programmed condition.
+                    description: Matched pods whose sidecar container is up to date but is not running the current configuration.
                     minimum: 0.0
                     type: integer
                   current:
@@ -6738,42 +5952,31 @@ spec:
                     type: integer
                   missed:
                     default: 0
-                    description: |-
-                      Matched pods that have no sidecar, because they were created before opting in or while injection was
-                      off. Restart them to get one.
+                    description: Matched pods that have no sidecar, because they were created before opting in or while injection was off.
                     minimum: 0.0
                     type: integer
                   outdated:
                     default: 0
-                    description: Matched pods whose sidecar differs from that of new pods. Restart them to update.
+                    description: Matched pods whose sidecar differs from that of new pods.
                     minimum: 0.0
                     type: integer
                   unknown:
-                    description: |-
-                      Pods whose sidecar is unreachable or has not reported yet. They are included in `current` because
-                      their annotations are up to date.
+                    description: Pods whose sidecar is unreachable or has not reported yet.
                     minimum: 0.0
                     type: integer
                 type: object
               replacements:
-                description: |-
-                  Pods that are being replaced or cannot be replaced. Reported only if injection.onMissed or
-                  injection.onChange is `Restart`.
+                description: Pods that are being replaced or cannot be replaced. See the policy reference.
                 items:
-                  description: An attempt to replace a pod whose sidecar does not match the policy.
                   properties:
                     controller:
-                      description: Reference to the controller, used to read its desired replica count.
                       nullable: true
                       properties:
                         apiVersion:
-                          description: API version of the object.
                           type: string
                         kind:
-                          description: Kind of the object.
                           type: string
                         name:
-                          description: Name of the object.
                           type: string
                       required:
                       - apiVersion
@@ -6781,46 +5984,31 @@ spec:
                       - name
                       type: object
                     different:
-                      description: Number of the owning controller's pods that did not match the policy.
                       minimum: 0.0
                       type: integer
                     generation:
-                      description: Generation of the policy.
                       format: int64
                       type: integer
                     message:
-                      description: The problem and a suggested fix.
                       nullable: true
                       type: string
                     namespace:
-                      description: Namespace of the pod.
                       type: string
                     owner:
-                      description: UID of the controller that replaces the pod. Empty if there is none.
                       type: string
                     pod:
-                      description: Name of the pod.
                       type: string
                     pods:
-                      description: Number of pods that the owning controller had.
                       minimum: 0.0
                       type: integer
                     revision:
-                      description: Revision of the controller's pod template, if its pods have one.
                       type: string
                     shape:
-                      description: Hash of the sidecar template expected in new pods.
                       type: string
                     since:
-                      description: When this state was entered.
                       format: date-time
                       type: string
                     state:
-                      description: |-
-                        Evicting: the pod was evicted, and further evictions wait until its replacement is ready. Refused: the
-                        API server denied the eviction for now. Unfit: a replacement would not help or would not be created.
-                        Unchanged: the replacement had the same sidecar. Bare: it had no sidecar. After Unchanged or Bare, the
-                        owner's pods are skipped. Late: no replacement became ready in time.
                       enum:
                       - Unchanged
                       - Bare
@@ -6830,7 +6018,6 @@ spec:
                       - Evicting
                       type: string
                     uid:
-                      description: UID of the pod.
                       type: string
                   required:
                   - different
@@ -6851,30 +6038,21 @@ spec:
                 - uid
                 x-kubernetes-list-type: map
               rollout:
-                description: Status of the image rollout, if injection.rollout is set.
+                description: Status of the image rollout, if injection.rollout is set. See the policy reference.
                 nullable: true
                 properties:
                   completedSince:
-                    description: |-
-                      Start time of a canary sidecar whose pod has completed. It still counts toward `rollout.window`, even
-                      after the pod is deleted.
                     format: date-time
                     nullable: true
                     type: string
                   failed:
-                    description: The pod whose sidecar failed, and the reason.
                     nullable: true
                     type: string
                   nextImage:
-                    description: Image being rolled out, or whose rollout was halted.
                     nullable: true
                     type: string
                   phase:
                     default: Stable
-                    description: |-
-                      Stable: no rollout is in progress. Canary: some new pods get the next image. Approving: the canary
-                      period is over, and the rollout waits for approvedImage. Halted: a canary sidecar failed, and no more
-                      pods get the image.
                     enum:
                     - Stable
                     - Canary
@@ -6882,13 +6060,11 @@ spec:
                     - Halted
                     type: string
                   since:
-                    description: Start time of a running canary sidecar.
                     format: date-time
                     nullable: true
                     type: string
                   stableImage:
                     default: ''
-                    description: Image for all new pods other than canaries.
                     type: string
                 type: object
             type: object
