@@ -3,6 +3,7 @@
 //! [`outbound`] takes the application's connections and [`inbound`] takes the tunnels of other sidecars. Both
 //! relay a connection themselves or pass it to an ordinary listener, which [`listeners`] opens on first use.
 
+mod access;
 mod bypass;
 mod directory;
 mod handles;
@@ -14,7 +15,7 @@ mod state;
 mod worker;
 
 use std::{
-    io,
+    io, mem,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -23,7 +24,7 @@ use std::{
 use crds::{config, mesh::MeshCapture, names::MESH_REDIRECT_PORT};
 use futures::future::join_all;
 use prometheus_client::registry::Registry;
-use sidecar_core::discovery::Discovery;
+use sidecar_core::{config::source::ConfigUpdate, discovery::Discovery, state::StateDir};
 use sidecar_net::{
     BindError, ConnectionFeeder, FeederSocket, ListenSocket, Workers, mesh::EdgeTable, tls::WorkloadIdentity,
 };
@@ -34,7 +35,9 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::state::{MeshOptions, MeshState};
-use self::{directory::Directory, handles::ListenerRequest, listeners::OnDemandListeners};
+use self::{
+    access::AccessUpdater, directory::Directory, handles::ListenerRequest, listeners::OnDemandListeners,
+};
 pub(crate) use self::{listeners::ListenerDeps, metrics::DESCRIPTORS, state::WrittenListener};
 
 /// How often open tunnels are checked against the trusted CAs.
@@ -49,14 +52,14 @@ pub(crate) struct Mesh {
     listeners: OnDemandListeners,
     /// In a lock only so that the control loop can wait for events while it borrows its other state.
     events: Mutex<(mpsc::Receiver<ListenerRequest>, Interval)>,
-    _monitor: AbortOnDropHandle<()>,
+    tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 /// Work for [`Mesh::handle_event`].
 pub(crate) struct MeshEvent(Option<ListenerRequest>);
 
 impl Mesh {
-    /// Binds the mesh's ports. Their connections wait until [`Self::apply`] has provided the access rules.
+    /// Binds the mesh's ports. Their connections wait until [`Self::apply`] has provided the directory.
     pub(crate) fn start(
         options: MeshOptions,
         identity: &WorkloadIdentity,
@@ -81,7 +84,7 @@ impl Mesh {
             redirect_sockets,
             listeners: OnDemandListeners::new(deps, Arc::clone(&state)),
             events: Mutex::new((requests, ticker(listeners::IDLE_TIMEOUT))),
-            _monitor: AbortOnDropHandle::new(tokio::spawn(monitor(Arc::clone(&state)))),
+            tasks: vec![AbortOnDropHandle::new(tokio::spawn(monitor(Arc::clone(&state))))],
             state,
         })
     }
@@ -95,8 +98,21 @@ impl Mesh {
         self.outbound_queue.feeder()
     }
 
-    /// Applies a new directory and new access rules. Without `config`, the pod's traffic is passed through
-    /// and its tunnel stays open, because other sidecars never downgrade a pod.
+    /// Enforces the mode and the access rules of each update before `updates` yields it, even while draining.
+    pub(crate) fn follow_access_rules(
+        &mut self,
+        updates: &mut mpsc::Receiver<ConfigUpdate>,
+        state_dir: Arc<StateDir>,
+        admin_address: SocketAddr,
+    ) {
+        let (sender, receiver) = mpsc::channel(1);
+        let sources = mem::replace(updates, receiver);
+        let updater = AccessUpdater::new(Arc::clone(&self.state), state_dir, admin_address);
+        self.tasks.push(AbortOnDropHandle::new(tokio::spawn(updater.run(sources, sender))));
+    }
+
+    /// Applies a new directory. Without `config`, the pod's traffic is passed through and its tunnel stays
+    /// open, because other sidecars never downgrade a pod.
     pub(crate) fn apply(&mut self, config: Option<&config::Mesh>, discovery: &mut Discovery) {
         // The operator keeps the mesh while such a pod exists, so this configuration is out of date.
         if config.is_none() && self.state.options.capture == MeshCapture::Filtered {

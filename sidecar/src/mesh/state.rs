@@ -9,7 +9,7 @@ use std::{
 };
 
 use crds::{
-    config::MeshProtocol,
+    config::{MeshAccess, MeshProtocol},
     mesh::{MeshCapture, MeshReport, ServedPort},
     names::{ADMIN_PORT, MESH_REDIRECT_PORT},
     settings::MeshMode,
@@ -50,6 +50,8 @@ pub struct MeshState {
     /// Connections that are being set up or relayed. Those passed to a listener are not included.
     pub(super) connections: AtomicUsize,
     pub(super) log_throttle: LogThrottle,
+    /// The rules in force, which can be newer than those in the directory.
+    access: RwLock<MeshAccess>,
     /// `None` until the first configuration has been applied.
     directory: watch::Sender<Option<Arc<Directory>>>,
 }
@@ -89,6 +91,7 @@ impl MeshState {
             written_listeners: RwLock::default(),
             connections: AtomicUsize::new(0),
             log_throttle: LogThrottle::default(),
+            access: RwLock::default(),
             directory: watch::Sender::new(None),
         };
         (Arc::new(state), requests)
@@ -106,7 +109,7 @@ impl MeshState {
     pub(crate) fn report(&self) -> MeshReport {
         let (period, edges) = self.edges.recent();
         MeshReport {
-            mode: self.directory().config.access.mode,
+            mode: self.access.read().mode,
             capture: self.options.capture,
             account: self.server.account().map(|account| account.to_string()),
             seconds: period.as_secs_f64(),
@@ -117,7 +120,16 @@ impl MeshState {
     /// Returns a message for each part of the mesh that is degraded.
     pub(crate) fn problems(&self) -> Vec<String> {
         match &*self.directory.borrow() {
-            Some(directory) => directory.problems(),
+            Some(directory) => {
+                let mut problems = directory.problems();
+                if directory.config.access != *self.access.read() {
+                    problems.push(
+                        "only the mesh's mode and access rules are up to date; see the log for the cause"
+                            .to_owned(),
+                    );
+                }
+                problems
+            }
             None => {
                 vec!["waiting for a configuration that has the mesh; check the policy's status".to_owned()]
             }
@@ -126,18 +138,24 @@ impl MeshState {
 
     /// Returns `true` if the pod rejects plaintext calls or sends none.
     pub(crate) fn is_strict(&self) -> bool {
-        self.options.capture == MeshCapture::Filtered
-            || self.directory().config.access.mode == MeshMode::Strict
+        self.options.capture == MeshCapture::Filtered || self.access.read().mode == MeshMode::Strict
     }
 
     pub(super) fn directory(&self) -> Arc<Directory> {
         self.directory.borrow().clone().unwrap_or_default()
     }
 
+    pub(super) fn set_access(&self, access: MeshAccess) {
+        if *self.access.read() != access {
+            self.server.set_rules(&access);
+            self.client.configure(access.mode, self.directory().service_names());
+            tracing::info!(mode = ?access.mode, rules = access.allow.len(), "mesh access rules applied");
+            *self.access.write() = access;
+        }
+    }
+
     pub(super) fn set_directory(&self, directory: Arc<Directory>) {
-        let access = &directory.config.access;
-        self.server.set_rules(access);
-        self.client.configure(access.mode, directory.service_names());
+        self.client.configure(self.access.read().mode, directory.service_names());
         self.directory.send_replace(Some(directory));
     }
 

@@ -1,13 +1,13 @@
 //! The control loop, which validates, applies and persists configuration updates. An update that is rejected
-//! changes nothing.
+//! changes nothing here. The mesh takes its access rules from each update before the loop sees it.
 
-use std::{collections::HashMap, mem, net::SocketAddr, panic, sync::Arc, thread, time::Duration};
+use std::{collections::HashMap, mem, net::SocketAddr, sync::Arc, time::Duration};
 
 use crds::admin::{self, RejectedConfiguration};
 use futures::future::OptionFuture;
 use sidecar_core::{
     config::{
-        Problem, RuntimeConfig, load,
+        Problem, RuntimeConfig, load, on_new_thread,
         source::{
             ConfigDocument, ConfigOrigin, ConfigUpdate,
             precedence::{ConfigVersion, ReloadDecision, decide_reload},
@@ -36,9 +36,6 @@ use crate::{
     identity,
     mesh::Mesh,
 };
-
-/// As large as the stack of a main thread.
-const PARSER_STACK_SIZE: usize = 8 << 20;
 
 /// How long startup waits for the first backend discovery results after the listeners have been opened.
 const INITIAL_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -153,6 +150,9 @@ impl ControlLoop {
         signals: &mut ShutdownSignals,
         leave: &CancellationToken,
     ) -> Result<&'static str, String> {
+        if let Some(mesh) = &mut self.mesh {
+            mesh.follow_access_rules(updates, Arc::clone(&self.state), self.admin_address);
+        }
         let mut heartbeat = time::interval(SidecarHealth::HEARTBEAT_INTERVAL);
         let mut leaving = false;
         let mut has_reloaded = false;
@@ -544,15 +544,4 @@ fn ignore_mesh(config: RuntimeConfig) -> RuntimeConfig {
         tracing::warn!("the mesh section has no effect; start the sidecar with --mesh");
     }
     config.without_mesh()
-}
-
-/// Runs `work` on a thread of its own if one can be started. The allocator gives each thread separate pages, so
-/// the temporary values of `work` do not leave holes between this thread's long-lived ones.
-fn on_new_thread<T: Send>(work: impl Fn() -> T + Sync) -> T {
-    thread::scope(|scope| {
-        match thread::Builder::new().stack_size(PARSER_STACK_SIZE).spawn_scoped(scope, &work) {
-            Ok(thread) => thread.join().unwrap_or_else(|payload| panic::resume_unwind(payload)),
-            Err(_) => work(),
-        }
-    })
 }

@@ -26,6 +26,7 @@ const CONFIG_FILE: &str = "config.yaml";
 /// Permissions of state files. Only the sidecar reads them.
 const FILE_MODE: u32 = 0o600;
 const MANAGED_FILES_LIST_FILE: &str = "files.json";
+const MESH_ACCESS_FILE: &str = "mesh-access.json";
 const KV_CLOCK_FILE: &str = "kv.clock";
 const BACKEND_SET_FILE_PREFIX: &str = "set-";
 
@@ -68,6 +69,15 @@ impl StateDir {
 
     pub fn load_config(&self) -> Option<Vec<u8>> {
         self.load_file(CONFIG_FILE)
+    }
+
+    /// Saves the mesh's access rules, which can be newer than the last good configuration.
+    pub fn save_mesh_access(&self, bytes: &[u8]) {
+        self.save_file(MESH_ACCESS_FILE, bytes);
+    }
+
+    pub fn load_mesh_access(&self) -> Option<Vec<u8>> {
+        self.load_file(MESH_ACCESS_FILE)
     }
 
     pub fn save_backend_set(&self, key: &str, endpoints: &[Endpoint]) {

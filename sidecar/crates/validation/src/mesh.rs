@@ -1,8 +1,9 @@
-//! Validates the mesh's directory of Services.
+//! Validates the mesh's directory of Services, and separates its access rules from the rest of a file.
 
 use std::collections::HashSet;
 
 use crds::config::{HttpListener, Mesh};
+use serde_json::{Value, json};
 
 use super::{Problem, field_scope::FieldScope, rules::check_http_listener};
 
@@ -28,4 +29,20 @@ pub(super) fn check_mesh(mesh: &Mesh) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// Reduces a file to its policy reference and its mesh without the Services. Returns `None` if wrong indentation
+/// has moved the mode or the rules out of the mesh, because the remainder would admit more than intended.
+pub(super) fn extract_access(mut file: Value) -> Option<Value> {
+    let mut mesh = file.get_mut("mesh")?.take();
+    let services = mesh.as_object_mut()?.remove("services").unwrap_or_default();
+    let mut neighbors =
+        file.as_object()?.values().chain(services.as_array().into_iter().flatten()).chain([&file]);
+    if neighbors.any(|section| ["mode", "allow"].iter().any(|field| section.get(field).is_some())) {
+        return None;
+    }
+    Some(match file.get("policy") {
+        Some(policy) => json!({"policy": policy, "mesh": mesh}),
+        None => json!({"mesh": mesh}),
+    })
 }

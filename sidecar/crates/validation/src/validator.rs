@@ -120,6 +120,15 @@ impl Validator {
         }
         Ok(ValidatedConfig { config, warnings, unknown_security_fields: findings.unknown_security_fields })
     }
+
+    /// Validates only the policy reference and the mesh's mode and rules, and returns a configuration that has
+    /// nothing else. Returns `None` if there is no mesh, or if an error may affect its rules.
+    pub fn validate_mesh_access(&self, bytes: &[u8]) -> Option<SidecarConfig> {
+        let text = decode_config_file(bytes).ok()?;
+        check_nesting(&text).ok()?;
+        let excerpt = mesh::extract_access(yaml::parse(&text).ok()?)?;
+        Some(self.validate(excerpt.to_string().as_bytes()).ok()?.config)
+    }
 }
 
 /// Applies the check for a policy's spec, whose security settings have the same paths.

@@ -6,6 +6,7 @@ mod fallback;
 mod lifecycle;
 mod protocols;
 mod tunnel;
+mod updates;
 
 use std::{
     io::{BufRead, BufReader, Read, Write},

@@ -1,11 +1,14 @@
 //! Parses and validates raw configuration bytes into a [`RuntimeConfig`].
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, panic, thread};
 
 use crds::config::SidecarConfig;
 use validation::{ValidatedConfig, Validator};
 
 use super::{InvalidConfig, KV_STORE_DISPLAY_NAME, Problem, RuntimeConfig};
+
+/// As large as the stack of a main thread.
+const PARSER_STACK_SIZE: usize = 8 << 20;
 
 /// A validated configuration and the warnings found while loading it.
 #[derive(Debug, Clone, PartialEq)]
@@ -49,4 +52,15 @@ fn blocked_listeners(
             .map(str::to_owned)
     };
     unknown_security_fields.into_iter().filter_map(|problem| Some((owner(&problem)?, problem))).collect()
+}
+
+/// Runs `work` on a thread of its own if one can be started. The allocator gives each thread separate pages, so
+/// the temporary values of `work` do not leave holes between this thread's long-lived ones.
+pub fn on_new_thread<T: Send>(work: impl Fn() -> T + Sync) -> T {
+    thread::scope(|scope| {
+        match thread::Builder::new().stack_size(PARSER_STACK_SIZE).spawn_scoped(scope, &work) {
+            Ok(thread) => thread.join().unwrap_or_else(|payload| panic::resume_unwind(payload)),
+            Err(_) => work(),
+        }
+    })
 }

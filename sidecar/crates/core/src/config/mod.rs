@@ -3,6 +3,7 @@
 
 mod kv;
 mod load;
+mod mesh_access;
 pub mod source;
 mod validated;
 
@@ -10,7 +11,8 @@ mod validated;
 mod tests;
 
 pub use kv::{KvSocket, KvSocketRole};
-pub use load::{ConfigWithWarnings, load, load_strict};
+pub use load::{ConfigWithWarnings, load, load_strict, on_new_thread};
+pub use mesh_access::{AccessTracker, AccessVersion};
 pub use validated::{MeshEntry, RuntimeConfig, ValidatedListener};
 pub use validation::{
     DEFAULT_ROUTE_NAME, InvalidConfig, KV_STORE_DISPLAY_NAME, LineIndex, MAX_CONFIG_BYTES, Problem,

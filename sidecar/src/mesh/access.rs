@@ -1,0 +1,96 @@
+//! Enforces the mode and the access rules of each update on its way to the control loop, which may reject the
+//! update or still be waiting on an earlier one.
+
+use std::{collections::VecDeque, net::SocketAddr, sync::Arc};
+
+use crds::mesh::MeshCapture;
+use sidecar_core::{
+    config::{
+        AccessTracker, AccessVersion,
+        source::{ConfigOrigin, ConfigUpdate},
+    },
+    state::StateDir,
+};
+use tokio::sync::mpsc;
+
+use super::MeshState;
+
+/// While the control loop is this far behind, an update replaces the earlier ones of its kind and source.
+const MAX_PENDING_UPDATES: usize = 4;
+
+pub(super) struct AccessUpdater {
+    mesh: Arc<MeshState>,
+    state_dir: Arc<StateDir>,
+    admin_address: SocketAddr,
+    tracker: AccessTracker,
+}
+
+impl AccessUpdater {
+    /// Starts from the rules of the previous run, if there was one.
+    pub(super) fn new(mesh: Arc<MeshState>, state_dir: Arc<StateDir>, admin_address: SocketAddr) -> Self {
+        let saved = state_dir.load_mesh_access().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let mut updater = Self { mesh, state_dir, admin_address, tracker: saved.unwrap_or_default() };
+        if updater.tracker.current().is_none()
+            && let Some(bytes) = updater.state_dir.load_config()
+        {
+            updater.observe(ConfigOrigin::LastGood, &bytes);
+        }
+        updater
+    }
+
+    /// Passes updates on without ever making a source wait for `control`.
+    pub(super) async fn run(
+        mut self,
+        mut sources: mpsc::Receiver<ConfigUpdate>,
+        control: mpsc::Sender<ConfigUpdate>,
+    ) {
+        let mut pending = VecDeque::new();
+        loop {
+            tokio::select! {
+                Some(update) = sources.recv() => {
+                    self.apply(&update);
+                    if pending.len() >= MAX_PENDING_UPDATES {
+                        pending.retain(|earlier| source_and_kind(earlier) != source_and_kind(&update));
+                    }
+                    pending.push_back(update);
+                }
+                Ok(permit) = control.reserve(), if !pending.is_empty() => {
+                    if let Some(update) = pending.pop_front() {
+                        permit.send(update);
+                    }
+                }
+                else => return,
+            }
+        }
+    }
+
+    fn apply(&mut self, update: &ConfigUpdate) {
+        match update {
+            ConfigUpdate::Found { origin, document } => self.observe(*origin, &document.bytes),
+            ConfigUpdate::Missing { origin: ConfigOrigin::Api, .. } => self.tracker.observe_api_failure(),
+            ConfigUpdate::Missing { .. } => {}
+        }
+        let Some(version) = self.tracker.current() else { return };
+        // Save first, so that a crash cannot undo a revocation that has taken effect.
+        if let Ok(bytes) = serde_json::to_vec(&self.tracker) {
+            self.state_dir.save_mesh_access(&bytes);
+        }
+        self.mesh.set_access(version.access.clone().unwrap_or_default());
+    }
+
+    fn observe(&mut self, origin: ConfigOrigin, bytes: &[u8]) {
+        // The operator keeps the mesh while a filtered pod exists, so a version without one is out of date.
+        if let Some(version) = AccessVersion::read(bytes, self.admin_address)
+            && (version.access.is_some() || self.mesh.options.capture != MeshCapture::Filtered)
+        {
+            self.tracker.observe(origin, version);
+        }
+    }
+}
+
+fn source_and_kind(update: &ConfigUpdate) -> (ConfigOrigin, bool) {
+    match update {
+        ConfigUpdate::Found { origin, .. } => (*origin, true),
+        ConfigUpdate::Missing { origin, .. } => (*origin, false),
+    }
+}
