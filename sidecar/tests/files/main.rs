@@ -3,6 +3,7 @@
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 mod conf;
+mod lost_keys;
 mod store;
 mod templates;
 

@@ -27,6 +27,7 @@ const CONFIG_FILE: &str = "config.yaml";
 const FILE_MODE: u32 = 0o600;
 const MANAGED_FILES_LIST_FILE: &str = "files.json";
 const MESH_ACCESS_FILE: &str = "mesh-access.json";
+const TEMPLATE_KEYS_FILE: &str = "template-keys.json";
 const KV_CLOCK_FILE: &str = "kv.clock";
 const BACKEND_SET_FILE_PREFIX: &str = "set-";
 
@@ -117,6 +118,15 @@ impl StateDir {
             serde_json::from_slice(&self.load_file(MANAGED_FILES_LIST_FILE)?).ok()?;
         let parse = |(directory, path)| Some((directory, FilePath::from_relative_path(path)?));
         Some(files.into_iter().filter_map(parse).collect())
+    }
+
+    /// Saves which keys the templates were rendered from.
+    pub fn save_template_keys(&self, bytes: &[u8]) {
+        self.save_file(TEMPLATE_KEYS_FILE, bytes);
+    }
+
+    pub fn load_template_keys(&self) -> Option<Vec<u8>> {
+        self.load_file(TEMPLATE_KEYS_FILE)
     }
 
     /// Saves an upper bound for the key-value store's clock, in milliseconds since the Unix epoch. The caller

@@ -8,6 +8,7 @@ mod application;
 mod check;
 mod command;
 mod directory;
+mod lost_keys;
 mod processes;
 mod reload;
 mod signal;
@@ -35,6 +36,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
+    lost_keys::TemplateKeys,
     reload::HttpContext,
     state::{ConfiguredFiles, FileState, ManagedFile, TrackedFiles},
     supervisor::FileSupervisor,
@@ -80,7 +82,8 @@ impl FileManager {
         let tracked = TrackedFiles { configured: entries.clone(), directory_files: listed_rx };
         registry.register_collector(Box::new(tracked.clone()));
         let FileManagerDeps { tls, dns, state_dir: state, allow_commands } = deps;
-        let shared = Arc::new(SyncContext::new(HttpContext { tls, dns }, allow_commands));
+        let template_keys = TemplateKeys::load(Arc::clone(&state));
+        let shared = Arc::new(SyncContext::new(HttpContext { tls, dns }, template_keys, allow_commands));
         tasks.spawn(FileSupervisor::new(shared, state, tasks.clone(), listed_tx).run(entries, stop));
         Self {
             configured_files: desired,

@@ -16,6 +16,7 @@ use sidecar_core::telemetry::series::{self, MetricValue};
 use tokio::sync::watch;
 
 use super::{
+    lost_keys::{LostKeyGuard, PreviousFile, TemplateKeys},
     source::{self, KeyValueSource, SourceUpdate},
     target::{ExistingFile, TargetDirectory},
     template,
@@ -109,6 +110,10 @@ impl ManagedFile {
         &self.config.settings.path
     }
 
+    pub(super) fn full_path(&self) -> String {
+        format!("{}/{}", self.target, self.path())
+    }
+
     /// Returns whether both files have the same configuration, ignoring their state.
     pub(super) fn has_same_config(&self, other: &Self) -> bool {
         let same_store = match (&self.key_value_source, &other.key_value_source) {
@@ -142,7 +147,7 @@ impl ManagedFile {
     }
 
     /// Streams the source's current content and every later change.
-    pub(super) fn watch_source(&self) -> BoxStream<'static, SourceUpdate> {
+    pub(super) fn watch_source(&self, template_keys: &Arc<TemplateKeys>) -> BoxStream<'static, SourceUpdate> {
         match self.config.source() {
             Some(FileSource::Key(key)) => source::watch_key(self.key_value_source.as_ref(), key),
             Some(FileSource::File(path)) => source::watch_file(path, self.config.settings.max_size.bytes()),
@@ -150,9 +155,17 @@ impl ManagedFile {
                 template,
                 self.key_value_source.as_ref(),
                 self.config.settings.max_size.bytes(),
+                self.lost_key_guard(template_keys),
             ),
             None => stream::pending().boxed(),
         }
+    }
+
+    fn lost_key_guard(&self, template_keys: &Arc<TemplateKeys>) -> Option<LostKeyGuard> {
+        let store = self.key_value_source.clone()?;
+        let modified_at_millis = self.target.modified_at_millis(self.path());
+        let previous = self.inspect().map(|file| PreviousFile { digest: file.digest, modified_at_millis });
+        Some(LostKeyGuard::new(Arc::clone(template_keys), store, self.full_path(), previous))
     }
 }
 

@@ -99,6 +99,7 @@ impl FileSupervisor {
         let files = self.resolve_files_to_sync(entries);
         self.stop_tasks(|running| !files.iter().any(|file| Arc::ptr_eq(file, running))).await;
         self.remove_stale_files(&files);
+        self.context.template_keys.retain(&entries.iter().map(|entry| entry.full_path()).collect::<Vec<_>>());
         for directory in &self.directories {
             let stale = self
                 .unmatched_previous_run_files

@@ -22,6 +22,7 @@ use super::{
     application::{Application, ApplicationRegistry},
     check::{CheckError, validate_content},
     command::{self, CommandError},
+    lost_keys::TemplateKeys,
     reload::HttpContext,
     source::{FILE_POLL_INTERVAL, SourceUpdate},
     state::{FileState, ManagedFile, SOURCE_PENDING_REASON},
@@ -41,6 +42,7 @@ const MAX_CONCURRENT_VALIDATIONS: usize = 4;
 /// State shared by all sync tasks.
 pub(super) struct SyncContext {
     pub(super) applications: ApplicationRegistry,
+    pub(super) template_keys: Arc<TemplateKeys>,
     allow_commands: bool,
     validation_permits: Semaphore,
 }
@@ -90,9 +92,10 @@ struct FileSyncer {
 }
 
 impl SyncContext {
-    pub(super) fn new(http: HttpContext, allow_commands: bool) -> Self {
+    pub(super) fn new(http: HttpContext, template_keys: Arc<TemplateKeys>, allow_commands: bool) -> Self {
         Self {
             applications: ApplicationRegistry::new(http),
+            template_keys,
             allow_commands,
             validation_permits: Semaphore::new(MAX_CONCURRENT_VALIDATIONS),
         }
@@ -122,7 +125,7 @@ pub(super) async fn sync_file(
         application,
         has_notified_application: false,
     };
-    let mut contents = entry.watch_source();
+    let mut contents = entry.watch_source(&syncer.context.template_keys);
     let mut poll_timer = interval(FILE_POLL_INTERVAL);
     poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut retry_content = None;
@@ -156,7 +159,7 @@ pub(super) async fn sync_file(
                 backoff.last_restore = backoff.next_restore.take();
                 // Watch the source afresh, because the cached content that is about to be restored may be
                 // outdated.
-                contents = entry.watch_source();
+                contents = entry.watch_source(&syncer.context.template_keys);
                 match syncer.last_valid_content.clone() {
                     Some(last_valid) => last_valid,
                     None => continue,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crds::config::{FileTemplate, TemplateValueFile, TemplateValueSource};
 use futures::{
     FutureExt, StreamExt,
-    future::ready,
+    future::{OptionFuture, ready},
     stream::{self, BoxStream, SelectAll},
 };
 use minijinja::{Error, ErrorKind, value::Value};
@@ -16,7 +16,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::source::{self, KeyValueSource, NO_STORE_REASON, SourceStream, SourceUpdate};
+use super::{
+    lost_keys::{LostKeyGuard, SourceSample},
+    source::{self, KeyValueSource, NO_STORE_REASON, SourceStream, SourceUpdate},
+};
 use validation::{
     template_depth::{MAX_DEPTH, find_line_exceeding_max_depth},
     template_environment::{build_environment, with_large_stack},
@@ -34,6 +37,8 @@ const MAX_QUIET_PERIODS: u32 = 4;
 #[derive(Clone)]
 enum Input {
     Text(Bytes),
+    /// The default of a source that does not exist.
+    Default(Bytes),
     /// The values under a key prefix.
     Map(Arc<[(String, Bytes)]>),
 }
@@ -51,6 +56,7 @@ struct TemplateWatcher {
     changes: SelectAll<BoxStream<'static, InputChanges>>,
     /// The latest state of each variable, or `None` until its source has responded.
     latest: Vec<Option<InputResult>>,
+    guard: Option<LostKeyGuard>,
 }
 
 /// The reason why a template failed to render.
@@ -96,10 +102,11 @@ pub(super) fn watch_template(
     template: &FileTemplate<TemplateValueFile>,
     values: Option<&Arc<dyn KeyValueSource>>,
     max_size: u64,
+    guard: Option<LostKeyGuard>,
 ) -> SourceStream {
     let changes = watch_inputs(template, values);
     let latest = vec![None; template.values.len()];
-    let watcher = TemplateWatcher { template: Arc::new(template.clone()), max_size, changes, latest };
+    let watcher = TemplateWatcher { template: Arc::new(template.clone()), max_size, changes, latest, guard };
     stream::unfold(watcher, |mut watcher| async move { Some((watcher.render_next().await?, watcher)) })
         .chain(stream::pending())
         .boxed()
@@ -156,7 +163,7 @@ fn watch_prefix(store: Option<&Arc<dyn KeyValueSource>>, prefix: &str) -> BoxStr
 fn to_input(update: SourceUpdate, default: Option<&Bytes>) -> InputResult {
     match update {
         SourceUpdate::Content(content) => Ok(Input::Text(content)),
-        SourceUpdate::Missing(reason) => default.cloned().map(Input::Text).ok_or(reason),
+        SourceUpdate::Missing(reason) => default.cloned().map(Input::Default).ok_or(reason),
         SourceUpdate::Unavailable(reason) => Err(reason),
     }
 }
@@ -166,7 +173,11 @@ impl TemplateWatcher {
     async fn render_next(&mut self) -> Option<SourceUpdate> {
         let has_rendered = self.latest.iter().all(Option::is_some);
         let inputs = loop {
-            let changes = self.changes.next().await?;
+            let deletion = OptionFuture::from(self.guard.as_mut().map(LostKeyGuard::wait_for_deletion));
+            let changes = tokio::select! {
+                changes = self.changes.next() => changes?,
+                Some(()) = deletion => Vec::new(),
+            };
             self.record(changes);
             if let Some(period) = self.template.quiet_period.filter(|_| has_rendered) {
                 self.wait_until_quiet(period.as_std()).await;
@@ -181,7 +192,15 @@ impl TemplateWatcher {
         };
         let template = Arc::clone(&self.template);
         let max_size = self.max_size;
-        task::spawn_blocking(move || render_from_sources(&template, inputs, max_size)).await.ok()
+        let samples = sample_store_sources(&template, &inputs);
+        let update =
+            task::spawn_blocking(move || render_from_sources(&template, inputs, max_size)).await.ok()?;
+        if let (Some(guard), SourceUpdate::Content(content)) = (&mut self.guard, &update)
+            && let Err(reason) = guard.check(samples, content).await
+        {
+            return Some(SourceUpdate::Unavailable(reason));
+        }
+        Some(update)
     }
 
     async fn wait_until_quiet(&mut self, period: Duration) {
@@ -197,6 +216,24 @@ impl TemplateWatcher {
     fn record(&mut self, changes: InputChanges) {
         changes.into_iter().for_each(|(index, input)| self.latest[index] = Some(input));
     }
+}
+
+fn sample_store_sources(
+    template: &FileTemplate<TemplateValueFile>,
+    inputs: &[InputResult],
+) -> Vec<SourceSample> {
+    let samples = template.values.iter().zip(inputs).filter_map(|(value, input)| {
+        let (TemplateValueSource::Key(source) | TemplateValueSource::Prefix(source)) = value.source()? else {
+            return None;
+        };
+        let key = match input.as_ref().ok()? {
+            Input::Text(_) => Some(source.to_owned()),
+            Input::Default(_) => None,
+            Input::Map(entries) => entries.first().map(|(name, _)| format!("{source}{name}")),
+        };
+        Some((source.to_owned(), key))
+    });
+    samples.collect()
 }
 
 fn render_from_sources(
@@ -218,7 +255,7 @@ impl Input {
             Self::Text(text) if text.len() as u64 > MAX_VALUE_BYTES => {
                 Err(TemplateError::ValueTooLarge(name.to_owned()))
             }
-            Self::Text(text) => {
+            Self::Text(text) | Self::Default(text) => {
                 str::from_utf8(text).map(Value::from).map_err(|_| TemplateError::InvalidUtf8(name.to_owned()))
             }
             Self::Map(entries) => {
@@ -364,7 +401,7 @@ mod tests {
         names.iter().for_each(|name| symlink(format!("..data/{name}"), at(name)).unwrap());
         let values = names.map(|name| json!({"name": name, "file": at(name)}));
         let template = json!({"text": "{{ host }}{{ user }}{{ password }}", "values": values});
-        let mut contents = watch_template(&serde_json::from_value(template).unwrap(), None, 1 << 20);
+        let mut contents = watch_template(&serde_json::from_value(template).unwrap(), None, 1 << 20, None);
         for version in 1..10 {
             let expected = Bytes::from((version - 1).to_string().repeat(3));
             assert_eq!(contents.next().await, Some(SourceUpdate::Content(expected)));
