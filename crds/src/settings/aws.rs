@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::is_default;
+use super::{HOST_PATTERN, is_default};
 use crate::units::{Duration, HttpUrl};
 
 /// Matches AWS region and service names.
@@ -34,12 +34,28 @@ pub struct AwsSigv4Settings<K> {
     /// false, a plaintext body is buffered for signing and limited to 4 MiB.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unsigned_payload: bool,
+
+    /// Host names that S3 clients use as their endpoint. A request for `BUCKET.NAME` keeps its bucket when
+    /// `Host` is replaced. Unknown names that may include a bucket get 400.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 16),
+        inner(length(min = 1, max = 259), regex(pattern = HOST_PATTERN)),
+        extend("x-kubernetes-list-type" = "set")
+    )]
+    pub client_endpoints: Vec<String>,
 }
 
 impl<K> AwsSigv4Settings<K> {
     /// Creates settings that sign for S3 with `keys`.
     pub fn new(region: impl Into<String>, keys: K) -> Self {
-        Self { region: region.into(), service: default_service(), keys, unsigned_payload: false }
+        Self {
+            region: region.into(),
+            service: default_service(),
+            keys,
+            unsigned_payload: false,
+            client_endpoints: Vec::new(),
+        }
     }
 
     /// Returns a copy with a different credential source.
@@ -48,7 +64,8 @@ impl<K> AwsSigv4Settings<K> {
         let region = region.clone();
         let service = service.clone();
         let unsigned_payload = *unsigned_payload;
-        AwsSigv4Settings { region, service, keys, unsigned_payload }
+        let client_endpoints = self.client_endpoints.clone();
+        AwsSigv4Settings { region, service, keys, unsigned_payload, client_endpoints }
     }
 }
 

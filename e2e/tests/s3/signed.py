@@ -74,6 +74,27 @@ def large_bodies_stay_streams() -> None:
     assert admin.get_object(Bucket=BUCKET, Key="parts")["Body"].read() == body
 
 
+def virtual_hosted_requests_keep_their_bucket() -> None:
+    def client(endpoint: str) -> Any:
+        # With the sidecar as the proxy, the names need not resolve.
+        config = Config(s3={"addressing_style": "virtual"}, proxies={"http": THROUGH})
+        keys = {"aws_access_key_id": "test", "aws_secret_access_key": "test"}
+        return boto3.client("s3", endpoint_url=endpoint, region_name=REGION, config=config, **keys)
+
+    admin.create_bucket(Bucket="logs")
+    assert error_of(client("http://unknown.test").put_object, Bucket=BUCKET, Key="logs/a", Body=b"a") == ("400", 400)
+    s3 = client("http://known.test")
+    keys = [f"logs/{name}" for name in NAMES]
+    for key in keys:
+        s3.put_object(Bucket=BUCKET, Key=key, Body=key.encode())
+        for reader in [admin, s3]:
+            assert reader.get_object(Bucket=BUCKET, Key=key)["Body"].read() == key.encode(), key
+    assert s3.list_objects_v2(Bucket=BUCKET)["KeyCount"] == len(keys)
+    s3.delete_objects(Bucket=BUCKET, Delete={"Objects": [{"Key": key} for key in keys]})
+    for bucket in [BUCKET, "logs"]:
+        assert admin.list_objects_v2(Bucket=bucket)["KeyCount"] == 0, bucket
+
+
 def sdks_find_the_keys_of_the_pod() -> None:
     """By the variables that the webhook sets, and nothing else."""
     url = f"{ADMIN}/aws/credentials"
@@ -111,6 +132,7 @@ CHECKS = [
     keys_of_the_client_do_not_matter,
     a_large_body_is_refused_unless_it_may_go_unsigned,
     large_bodies_stay_streams,
+    virtual_hosted_requests_keep_their_bucket,
     sdks_find_the_keys_of_the_pod,
     requests_are_signed_with_the_keys_of_the_pod,
 ]

@@ -50,6 +50,20 @@ fn signs_for_clients_without_credentials() -> Result<()> {
 }
 
 #[test]
+fn virtual_hosted_requests_keep_their_bucket() -> Result<()> {
+    let minio = Minio::start(&data_dir("virtual-hosts"))?;
+    let keys = [("AWS_ACCESS_KEY_ID", Minio::USER), ("AWS_SECRET_ACCESS_KEY", Minio::PASSWORD)];
+    let sidecar = Sidecar::with_env(&keys, |port| {
+        format!(
+            "http:\n- name: test\n  port: {port}\n  sites:\n  - name: only\n    backends: [{{dns: {{host: localhost, port: {}}}}}]\n    \
+             awsSigv4: {{region: us-east-1, clientEndpoints: [known.test]}}\n",
+            minio.address.port()
+        )
+    });
+    run_check("virtual_hosted_requests_keep_their_bucket", &sidecar, &minio, &[])
+}
+
+#[test]
 fn serves_credentials_from_token_exchange() -> Result<()> {
     // The policy matches any bucket, because each check uses a bucket named after itself.
     let policy = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"s3:*","Resource":"arn:aws:s3:::*/allowed/*"}]}"#;

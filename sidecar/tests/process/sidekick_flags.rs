@@ -56,6 +56,7 @@ fn flag_groups() -> [Vec<Flag>; 3] {
             ("debug", None),
             flag("sign-region", "eu-central-1"),
             ("sign-unsigned-payload", None),
+            flag("sign-client-endpoint", "data.example.com"),
         ],
     ]
 }

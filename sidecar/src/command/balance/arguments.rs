@@ -173,6 +173,16 @@ pub(in crate::command) struct BalanceArgs {
     #[arg(long, env = "SIDEKICK_SIGN_UNSIGNED_PAYLOAD", requires = "sign_region")]
     pub(super) sign_unsigned_payload: bool,
 
+    /// Host name that S3 clients use as their endpoint, so that BUCKET.NAME keeps its bucket. Can be repeated
+    #[arg(
+        long,
+        env = "SIDEKICK_SIGN_CLIENT_ENDPOINT",
+        value_name = "NAME",
+        value_delimiter = ',',
+        requires = "sign_region"
+    )]
+    pub(super) sign_client_endpoint: Vec<String>,
+
     /// Log when servers go down or recover
     #[arg(short, long, env = "SIDEKICK_LOG")]
     pub(super) log: bool,

@@ -200,6 +200,7 @@ fn build_site(site: &SiteArgument, number: usize, arguments: &BalanceArgs) -> Re
     let tls = site.uses_tls.then(|| backend_tls(arguments)).transpose()?;
     let aws_sigv4 = arguments.sign_region.as_ref().map(|region| AwsSigv4 {
         unsigned_payload: arguments.sign_unsigned_payload,
+        client_endpoints: arguments.sign_client_endpoint.clone(),
         ..AwsSigv4::new(region, AwsKeyFiles::default())
     });
     Ok(Site { tls, aws_sigv4, ..Site::new(format!("site{number}"), backends) })

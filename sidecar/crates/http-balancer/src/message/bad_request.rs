@@ -52,6 +52,17 @@ pub enum BadRequest {
         MAX_SIGNED_BODY_BYTES / (1 << 20)
     )]
     BodyTooLargeToSign,
+    #[error(
+        "the request's Host may name a bucket, which would be lost when the sidecar signs the request for this \
+         site: add the client's endpoint, without the bucket, to awsSigv4.clientEndpoints \
+         (--sign-client-endpoint), or use an IP address as the endpoint"
+    )]
+    UnknownS3Endpoint,
+    #[error(
+        "the request's Host names a bucket, and this site's host appears to name one too: use the S3 endpoint \
+         as the site's host, or send the request to an IP address"
+    )]
+    ConflictingBuckets,
 }
 
 impl BadRequest {

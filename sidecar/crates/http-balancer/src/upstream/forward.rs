@@ -18,8 +18,8 @@ use std::{
 use crds::config::BackendProtocol;
 use http2::Reason;
 use sidecar_core::balance::{
-    AttemptFailure, AttemptLog, AttemptOutcome, Backend, InFlightGuard, NextAttempt, PickHint, PickResult,
-    SiteId, stable_hash,
+    AttemptFailure, AttemptLog, AttemptOutcome, InFlightGuard, NextAttempt, PickHint, PickResult, SiteId,
+    stable_hash,
 };
 use tokio::time::timeout;
 
@@ -43,7 +43,7 @@ use crate::{
     metrics::{BackendCounters, ProtectiveLimit},
     reply::{Rejection, UNPROCESSED_HEADER},
     retry::{RetryPolicy, parse_pushback},
-    sign::{self, PayloadHash, Sigv4Signer, SiteSigners},
+    sign::{self, PayloadHash, SignedAddress, Sigv4Signer, SiteSigners},
     stream::{BufferedStream, PeerReset, RequestUpload, UnprocessedRequest, UploadError},
 };
 
@@ -67,8 +67,7 @@ struct ClassifiedResponse {
 /// The headers that sign a request for one backend.
 struct SigningHeaders {
     lines: Vec<u8>,
-    /// Replacement `Host` header, if the service requires its own name in the signature.
-    host: Option<String>,
+    address: SignedAddress,
 }
 
 impl From<UploadError> for ForwardError {
@@ -551,12 +550,12 @@ impl Forwarder<'_> {
         }
         let lacks_host = self.upstream_request.request.host().is_empty();
         let rewritten = self.upstream_request.edits.host.or(backend.host_override.as_deref());
-        let signed_host = signature.and_then(|signature| signature.host.as_deref());
-        let host = rewritten.or(signed_host).or_else(|| lacks_host.then(default_host));
+        let host = rewritten.or_else(|| lacks_host.then(default_host));
         let signed = signature.map(|signature| &*signature.lines);
+        let edits = RequestEdits { host, signature_lines: signed, ..self.upstream_request.edits };
         connection.stream.write_request(
             self.upstream_request.request,
-            RequestEdits { host, signature_lines: signed, ..self.upstream_request.edits },
+            signature.map_or(edits, |signature| signature.address.apply(edits)),
         );
         let on_slow = |client: &Downstream, can_replay_body: bool| {
             let timeouts = &client.deadlines.timeouts;
@@ -815,13 +814,15 @@ impl Forwarder<'_> {
         self.signature = None;
         let backend = &*pool.backend;
         let request = self.upstream_request.request;
-        let Some(signer) = self.upstream_request.signers.and_then(|signers| signers.for_site(&backend.site))
-        else {
+        let Some(signers) = self.upstream_request.signers else { return Ok(Ok(())) };
+        let Some(signer) = signers.for_site(&backend.site) else {
             return Ok(Ok(()));
         };
         if request.signature().is_presigned_url() {
             return Ok(Ok(()));
         }
+        let address =
+            signers.address(backend, request, &self.upstream_request.edits).map_err(reject_bad_request)?;
         let payload = signer.payload_hash(request, backend.tls.is_some()).map_err(reject_bad_request)?;
         let payload = match payload {
             PayloadHash::Precomputed(known_hash) => known_hash.into_owned(),
@@ -834,7 +835,7 @@ impl Forwarder<'_> {
             },
         };
         Ok(self
-            .compute_signature(signer, backend, &payload)
+            .compute_signature(signer, address, &payload)
             .await
             .map_err(|reason| io::Error::other(format!("failed to sign the request: {reason}"))))
     }
@@ -842,18 +843,13 @@ impl Forwarder<'_> {
     async fn compute_signature(
         &mut self,
         signer: &Sigv4Signer,
-        backend: &Backend<BackendCounters>,
+        address: SignedAddress,
         payload: &str,
     ) -> Result<(), String> {
         let keys = signer.credentials().await?;
-        let host_override = self.upstream_request.edits.host.or(backend.host_override.as_deref());
-        let host = match host_override {
-            Some(_) => None,
-            None => host_header_for_signing(backend, self.upstream_request.request.host()),
-        };
-        let edits = RequestEdits { host: host_override.or(host.as_deref()), ..self.upstream_request.edits };
+        let edits = address.apply(self.upstream_request.edits);
         let lines = signer.sign(&keys, self.upstream_request.request, &edits, payload)?;
-        self.signature = Some(SigningHeaders { lines, host });
+        self.signature = Some(SigningHeaders { lines, address });
         Ok(())
     }
 
@@ -936,18 +932,4 @@ impl Forwarder<'_> {
 
 fn reject_bad_request(error: BadRequest) -> ForwardError {
     ForwardError::Rejected(error.into())
-}
-
-/// Returns the `Host` header for a backend that was resolved by name, or `None` if the client already used
-/// that name or a bucket subdomain of it.
-fn host_header_for_signing(backend: &Backend<BackendCounters>, request_host: &[u8]) -> Option<String> {
-    let name = backend.host.as_deref()?.trim_end_matches('.');
-    let request_host = String::from_utf8_lossy(request_host).to_ascii_lowercase();
-    let host = request_host.split(':').next().unwrap_or_default();
-    if host == name || host.strip_suffix(name).is_some_and(|bucket| bucket.ends_with('.')) {
-        return None;
-    }
-    let default_port = if backend.tls.is_some() { 443 } else { 80 };
-    let port = backend.address.ip().map(|address| address.port()).filter(|port| *port != default_port);
-    Some(port.map_or_else(|| name.to_owned(), |port| format!("{name}:{port}")))
 }

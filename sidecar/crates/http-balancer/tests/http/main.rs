@@ -46,6 +46,7 @@ mod route_sessions;
 mod routes;
 mod sidekick;
 mod signatures;
+mod signed_buckets;
 mod site_failover;
 mod slow_backends;
 mod slow_clients;

@@ -3,6 +3,8 @@
 //! The signature covers `Host`, `Content-Type` and the `x-amz-*` headers; proxies may change the others. A
 //! presigned URL is forwarded unchanged.
 
+mod addressing;
+
 use std::{
     borrow::Cow,
     sync::{
@@ -23,9 +25,12 @@ use aws_sigv4::{
 use crds::config::{AwsSigv4, HttpListener};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use sha2::{Digest, Sha256};
+use sidecar_core::balance::Backend;
 use sidecar_net::problem::Problem;
 use sidecar_s3_cache::credentials::{self, RefreshingCredentials};
 
+use self::addressing::S3Endpoints;
+pub(super) use self::addressing::SignedAddress;
 use super::message::{BadRequest, Framing, RequestEdits, RequestHead, ResponseHead};
 
 /// Characters that are percent-encoded in the canonical path.
@@ -49,7 +54,15 @@ const VPC_LATTICE: &str = "vpc-lattice-svcs";
 
 /// The signers of a listener, by site name.
 #[derive(Debug, Default)]
-pub(super) struct SiteSigners(Vec<(String, Arc<Sigv4Signer>)>);
+pub(super) struct SiteSigners(Vec<SignedSite>);
+
+#[derive(Debug)]
+struct SignedSite {
+    name: String,
+    signer: Arc<Sigv4Signer>,
+    /// `None` for services other than S3.
+    endpoints: Option<S3Endpoints>,
+}
 
 /// Signs requests to one site.
 #[derive(Debug)]
@@ -83,7 +96,11 @@ impl SiteSigners {
                 None => Sigv4Signer::new(&listener.name, &site.name, settings).map(Arc::new),
             };
             match signer {
-                Ok(signer) => signers.push((site.name.clone(), signer)),
+                Ok(signer) => signers.push(SignedSite {
+                    name: site.name.clone(),
+                    signer,
+                    endpoints: is_s3(settings).then(|| S3Endpoints::new(listener, settings)),
+                }),
                 Err(problem) => problems.push(problem.with_path_prefix(&format!("sites[{index}].awsSigv4"))),
             }
         }
@@ -92,7 +109,22 @@ impl SiteSigners {
 
     /// Returns the site's signer, or `None` if its requests are forwarded without signing.
     pub(super) fn for_site(&self, site: &str) -> Option<&Arc<Sigv4Signer>> {
-        self.0.iter().find_map(|(name, signer)| (name == site).then_some(signer))
+        self.find(site).map(|site| &site.signer)
+    }
+
+    /// Returns the host and path with which a request is signed for `backend`.
+    pub(super) fn address<D>(
+        &self,
+        backend: &Backend<D>,
+        request: &RequestHead,
+        edits: &RequestEdits<'_>,
+    ) -> Result<SignedAddress, BadRequest> {
+        let endpoints = self.find(&backend.site).and_then(|site| site.endpoints.as_ref());
+        SignedAddress::new(backend, endpoints, request, edits)
+    }
+
+    fn find(&self, name: &str) -> Option<&SignedSite> {
+        self.0.iter().find(|site| site.name == name)
     }
 }
 
