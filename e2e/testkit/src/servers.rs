@@ -40,7 +40,16 @@ impl Minio {
 
     /// Like [`start`](Self::start), with additional environment variables that configure MinIO.
     pub fn start_with_env(directory: &Path, env_vars: &[(&str, &str)]) -> Result<Self> {
-        let program = prebuilt_tool_path("minio")?;
+        Self::start_tool("minio", directory, env_vars)
+    }
+
+    /// Like [`start`](Self::start), with a release that answers 304 before it checks access (CVE-2024-36107).
+    pub fn start_old_release(directory: &Path) -> Result<Self> {
+        Self::start_tool("old-minio", directory, &[])
+    }
+
+    fn start_tool(tool: &str, directory: &Path, env_vars: &[(&str, &str)]) -> Result<Self> {
+        let program = prebuilt_tool_path(tool)?;
         match fs::remove_dir_all(directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(error).with_context(|| format!("failed to empty {}", directory.display()));

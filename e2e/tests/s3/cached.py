@@ -26,6 +26,8 @@ import pyarrow as pa
 import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 from boto3.s3.transfer import TransferConfig
+from botocore import UNSIGNED
+from botocore.client import Config
 from clients import MIB, REGION, error_of, pattern
 from pyarrow import fs
 
@@ -80,6 +82,19 @@ def each_user_gets_what_he_may() -> None:
     assert error_of(visitor.get_object, Bucket=BUCKET, Key="private/a") == ("AccessDenied", 403)
     got = owner.get_object(Bucket=BUCKET, Key="private/a", Range="bytes=1000000-2000000")
     assert got["Body"].read() == bodies["private/a"][1_000_000:2_000_001] and state(got) == HIT, state(got)
+
+
+def closed_bucket_is_private_at_once() -> None:
+    body = pattern(300_000)
+    admin.put_object(Bucket=BUCKET, Key="key", Body=body)
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{BUCKET}/*"}
+    admin.put_bucket_policy(Bucket=BUCKET, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    anonymous = boto3.client("s3", endpoint_url=THROUGH, region_name=REGION, config=Config(signature_version=UNSIGNED))
+    read_until_stored(anonymous, "key", body)
+    admin.delete_bucket_policy(Bucket=BUCKET)
+    for denied in [anonymous, clients.s3(THROUGH, **guest("other/"))]:
+        assert error_of(denied.get_object, Bucket=BUCKET, Key="key") == ("AccessDenied", 403)
+        assert clients.s3(THROUGH, USER, PASSWORD).get_object(Bucket=BUCKET, Key="key")["Body"].read() == body
 
 
 def what_was_written_elsewhere_is_seen_at_once() -> None:
@@ -349,6 +364,7 @@ def count(name: str, label: str = "") -> float:
 
 CHECKS = [
     each_user_gets_what_he_may,
+    closed_bucket_is_private_at_once,
     what_was_written_elsewhere_is_seen_at_once,
     tables_are_read_in_pieces,
     downloads_in_parts_are_stored,

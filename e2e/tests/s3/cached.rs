@@ -4,8 +4,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use testkit::{Minio, get, retry};
 
-use crate::origin::{OriginFixture, s3_client};
+use crate::origin::{OriginFixture, data_dir, s3_client};
 
 const CACHE_HITS_SERIES: &str = "sidecar_http_cache_requests_total{listener=\"test\",result=\"Hit\"}";
 const CACHE_FILL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,6 +54,30 @@ fn disk_cache_enforces_user_permissions() -> Result<()> {
     let origin = OriginFixture::start_cached_on_disk("disk", "")?;
     origin.run_check("cached.py", "each_user_gets_what_he_may")?;
     origin.run_check("cached.py", "what_was_written_elsewhere_is_seen_at_once")
+}
+
+#[test]
+fn old_minio_leaks_no_object_and_is_reported() -> Result<()> {
+    let start_minio = |name: &str| Minio::start_old_release(&data_dir(name));
+    for origin in [
+        OriginFixture::with_disk(start_minio("old-disk")?, "old-disk", "")?,
+        OriginFixture::with_bucket(start_minio("old-bucket")?, "old-bucket")?,
+    ] {
+        origin.run_check("cached.py", "closed_bucket_is_private_at_once")?;
+        retry("the warning in the status", || {
+            get(origin.sidecar.admin_address, "/status")
+                .filter(|(_, body)| body.contains("without checking access"))
+        });
+    }
+    Ok(())
+}
+
+#[test]
+fn current_minio_is_trusted() -> Result<()> {
+    let origin = OriginFixture::start_cached_on_disk("trusted", "")?;
+    origin.run_check("cached.py", "closed_bucket_is_private_at_once")?;
+    ensure!(!origin.sidecar.log().contains("unconditional"), "{}", origin.sidecar.log());
+    Ok(())
 }
 
 #[test]

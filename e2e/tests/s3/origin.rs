@@ -44,7 +44,11 @@ impl OriginFixture {
 
     /// Like [`start`](Self::start), with a cache.
     pub(crate) fn start_cached(name: &str) -> Result<Self> {
-        let minio = start_minio(name)?;
+        Self::with_bucket(start_minio(name)?, name)
+    }
+
+    /// Puts a cache with a bucket in front of `minio`.
+    pub(crate) fn with_bucket(minio: Minio, name: &str) -> Result<Self> {
         let store = start_minio(&format!("{name}-store"))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let bucket =
@@ -73,7 +77,11 @@ impl OriginFixture {
 
     /// Like [`start`](Self::start), with a cache on disk that has the additional YAML fields `cache_fields`.
     pub(crate) fn start_cached_on_disk(name: &str, cache_fields: &str) -> Result<Self> {
-        let minio = start_minio(name)?;
+        Self::with_disk(start_minio(name)?, name, cache_fields)
+    }
+
+    /// Puts a cache on disk in front of `minio`.
+    pub(crate) fn with_disk(minio: Minio, name: &str, cache_fields: &str) -> Result<Self> {
         let directory = data_dir(&format!("{name}-cache"));
         if directory.exists() {
             fs::remove_dir_all(&directory)?;

@@ -22,6 +22,8 @@ use tokio_util::{
     task::TaskTracker,
 };
 
+use super::trust::RevalidationTrust;
+
 /// A cache that opens as soon as its encryption key files are valid. Opening is deferred because the Secret
 /// that holds the keys may be created after the pod.
 #[derive(Default)]
@@ -132,6 +134,7 @@ struct RegistryState {
     /// Disk tiers by directory. They outlive reloads, because they hold the directory's lock and its index.
     open_disks: Vec<(PathBuf, Weak<OpenTier<DiskCache>>)>,
     disk_problems: Vec<Weak<String>>,
+    listener_trusts: Vec<Weak<RevalidationTrust>>,
 }
 
 impl CacheRegistry {
@@ -147,7 +150,19 @@ impl CacheRegistry {
         let mut problems: Vec<_> = open.flat_map(|(settings, cache)| cache.problems(settings)).collect();
         state.disks().for_each(|disk| problems.extend(disk.cache.outage_messages()));
         problems.extend(state.disk_problems.iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone));
+        problems.extend(
+            state.listener_trusts.iter().filter_map(Weak::upgrade).flat_map(|trust| trust.problems()),
+        );
         problems
+    }
+
+    /// Creates a listener's record of trusted backends, whose problems are reported while it is in use.
+    pub(super) fn new_trust(&self) -> Arc<RevalidationTrust> {
+        let trust = Arc::new(RevalidationTrust::new());
+        let mut state = self.state.lock();
+        state.listener_trusts.retain(|trust| trust.strong_count() > 0);
+        state.listener_trusts.push(Arc::downgrade(&trust));
+        trust
     }
 
     /// Waits for the pending writes of all caches, including those whose listeners are gone. Call it after the

@@ -40,6 +40,8 @@ pub(super) enum MissReason {
     Busy,
     /// The range is believed to be cached, but the store is down.
     StoreDown,
+    /// The range is cached, but the backend's 304 does not show that the caller may read it.
+    Untrusted304,
 }
 
 impl MissReason {
@@ -61,6 +63,7 @@ impl MissReason {
             (Self::Unusable, true) => "sidecar; fwd=request; stored",
             (Self::Busy, _) => "sidecar; fwd=bypass; detail=busy",
             (Self::StoreDown, _) => "sidecar; fwd=bypass; detail=store-down",
+            (Self::Untrusted304, _) => "sidecar; fwd=bypass; detail=untrusted-304",
         }
     }
 }

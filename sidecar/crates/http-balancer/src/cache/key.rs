@@ -171,6 +171,18 @@ impl<'a> KeyQuery<'a> {
     }
 }
 
+/// Returns `target` without the query parameters that only a signed request may have.
+pub(super) fn unsigned_target(request: &RequestHead, target: &[u8]) -> Vec<u8> {
+    if !is_signed(request) {
+        return target.to_vec();
+    }
+    let (path, query) = split_target(target);
+    match query_params(query).find(|(name, _)| name.eq_ignore_ascii_case(VERSION_ID_PARAM.as_bytes())) {
+        Some((_, version)) => [path, b"?", version].concat(),
+        None => path.to_vec(),
+    }
+}
+
 /// Splits a request target into path and query.
 pub(super) fn split_target(target: &[u8]) -> (&[u8], &[u8]) {
     match target.iter().position(|byte| *byte == b'?') {

@@ -2,9 +2,9 @@
 //! them, and keeps an in-memory view of the objects on disk and in the bucket.
 //!
 //! The origin authorizes every read: the caller's own request is forwarded as a conditional request, and
-//! cached bytes are served only after a 304. There are two exceptions. Under prefixes that the policy declares
-//! public, a fresh response is served without revalidation. With `revalidateAfter`, a [grant](grants) repeats
-//! the origin's last decision.
+//! cached bytes are served only after a 304 from a backend that is [known](trust) to check access first. There
+//! are two exceptions. Under prefixes that the policy declares public, a fresh response is served without
+//! revalidation. With `revalidateAfter`, a [grant](grants) repeats the origin's last decision.
 
 mod answer;
 mod body;
@@ -25,6 +25,7 @@ mod public;
 mod range_readers;
 mod record;
 mod request;
+mod trust;
 mod vary;
 mod version;
 
@@ -56,6 +57,7 @@ use self::{
     public::PublicPrefixes,
     range_readers::RangeReaders,
     record::ObjectRecord,
+    trust::RevalidationTrust,
     version::{StoragePolicy, VersionMetadata},
 };
 pub(super) use self::{forward::forward, request::CacheRequest};
@@ -103,6 +105,7 @@ pub(super) struct HttpCacheLayer {
     recent_writes: Arc<Map<CacheKey, Instant>>,
     grants: Arc<Grants>,
     range_readers: Arc<RangeReaders>,
+    trust: Arc<RevalidationTrust>,
     pending_misses: PendingMisses,
     latency: LatencyTracker,
     pub(super) counters: Arc<CacheCounters>,
@@ -165,6 +168,7 @@ impl HttpCacheLayer {
                 || Arc::new(RangeReaders::new()),
                 |previous| Arc::clone(&previous.range_readers),
             ),
+            trust: caches.new_trust(),
             pending_misses: PendingMisses::new(),
             latency: LatencyTracker::default(),
             counters: previous.map(|previous| Arc::clone(&previous.counters)).unwrap_or_default(),

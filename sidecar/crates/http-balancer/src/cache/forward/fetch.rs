@@ -136,6 +136,10 @@ impl CacheForwarder<'_> {
         mut pending: PendingRead,
         condition: &[u8],
     ) -> Result<UpstreamExchange, ForwardError> {
+        if self.are_all_backends_distrusted() {
+            drop(pending);
+            return Box::pin(self.authorize_unconditionally()).await;
+        }
         let cached = Arc::clone(&pending.record);
         if let Some(variant) =
             self.variant_key(&cached).filter(|_| self.is_public && self.key == self.primary_key)
@@ -174,9 +178,13 @@ impl CacheForwarder<'_> {
         if !cached.version.is_confirmed_by(&update) {
             return self.fall_back_to_origin(MissReason::Stale).await;
         }
+        if !self.is_authorized_by(&update, condition).await {
+            drop(pending);
+            return Box::pin(self.authorize_unconditionally()).await;
+        }
         if let Some(exchange) = self.serve(pending, ServeReason::Revalidated(&update)).await {
             self.apply_revalidation(&cached, &update);
-            self.record_grant(&update);
+            self.grant(&update);
             return Ok(exchange);
         }
         if self.cache.is_store_healthy() && !self.cache.can_read_store() {
@@ -185,6 +193,16 @@ impl CacheForwarder<'_> {
         // The read failed, so other parts of the object may be missing too. Reload the index.
         let _ = self.cache.force_index_lookup(self.key);
         self.fall_back_to_origin(MissReason::Partial).await
+    }
+
+    /// Forwards a request for cached bytes unchanged. A large body still comes from the cache.
+    async fn authorize_unconditionally(&mut self) -> Result<UpstreamExchange, ForwardError> {
+        let exchange = self.send_to_origin().await?;
+        if let Some(cached_body) = self.try_read_cached_body_instead(&exchange).await {
+            return Ok(cached_body);
+        }
+        self.cache.record_result(CacheResult::Miss);
+        Ok(self.forward_and_store(exchange, MissReason::Untrusted304))
     }
 
     async fn fall_back_to_origin(&mut self, reason: MissReason) -> Result<UpstreamExchange, ForwardError> {
@@ -277,6 +295,8 @@ impl CacheForwarder<'_> {
             self.cache.evict_if_outdated(self.key, self.response);
             self.cache.remember_if_too_small_to_cache(self.key, self.response);
             self.apply_forwarded_304();
+        } else {
+            self.record_if_read_anonymously();
         }
         if self.cache.disk().is_some() && matches!(self.response.status, 200 | 206) {
             self.cache.pending_misses.record_response(self.primary_key, fill.is_some());
@@ -305,28 +325,25 @@ impl CacheForwarder<'_> {
         (record.version.is_strong && record.version.is_confirmed_by(response)).then_some(record)
     }
 
-    /// Records a grant if `response` shows that the caller may read the cached version.
+    /// Records a grant if the response to the client's unchanged request shows that it may read the object.
     fn record_grant(&self, response: &ResponseHead) {
-        let (Some(ticket), Some(lifetime)) = (&self.ticket, self.cache.grant_lifetime()) else { return };
-        // A 304 without an ETag may refer to another version if the condition was the client's own.
         let is_conclusive = match response.status {
             200 | 206 => true,
-            304 => response.fields.get("etag").is_some() || !self.has_own_condition(),
+            // Without an ETag, the client's own condition may refer to another version.
+            304 => response.fields.get("etag").is_some() && self.is_last_backend_trusted() == Some(true),
             _ => false,
         };
         if is_conclusive {
-            let record = self.confirmed_record(response);
-            self.cache.grants.record(
-                ticket,
-                response,
-                record.as_ref().map(|record| (record.id(), &*record.head)),
-                lifetime,
-            );
+            self.grant(response);
         }
     }
 
-    fn has_own_condition(&self) -> bool {
-        ["if-none-match", "if-modified-since"].iter().any(|name| self.request().fields.get(name).is_some())
+    /// Lets the caller read the cached version that `response` confirms, if `revalidateAfter` is set.
+    fn grant(&self, response: &ResponseHead) {
+        let (Some(ticket), Some(lifetime)) = (&self.ticket, self.cache.grant_lifetime()) else { return };
+        let record = self.confirmed_record(response);
+        let stored = record.as_ref().map(|record| (record.id(), &*record.head));
+        self.cache.grants.record(ticket, response, stored, lifetime);
     }
 }
 

@@ -4,6 +4,7 @@
 //! grant. Otherwise it is [fetched](fetch): as a conditional request if its bytes are cached, and unchanged if
 //! they are not.
 
+mod access_probe;
 mod fetch;
 mod serve;
 mod write;

@@ -1,5 +1,6 @@
 //! S3 cache tests, using a mock origin that authorizes users and a mock store with fault injection.
 
+mod access_probes;
 mod credential_renewal;
 mod disk;
 mod disk_failures;

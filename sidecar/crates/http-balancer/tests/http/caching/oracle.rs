@@ -224,10 +224,17 @@ async fn responses_match_origin_with_disk_tier() {
 }
 
 #[tokio::test]
+async fn responses_match_origin_that_checks_access_last() {
+    let seed = seed();
+    println!("reproduce with SEED={seed}");
+    Scenario::new(seed, Some(OriginFault::ConditionsBeforeAccess)).await.run().await.unwrap();
+}
+
+#[tokio::test]
 async fn oracle_detects_unsound_caching() {
     let seed = seed();
     println!("reproduce with SEED={seed}");
-    for fault in OriginFault::ALL {
+    for fault in OriginFault::UNDETECTABLE {
         // A single run may never exercise the injected fault.
         let mut detected = false;
         for run in 0..MAX_RUNS {

@@ -35,8 +35,10 @@ pub(super) struct OriginObject {
 /// only to the sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OriginFault {
-    /// Responds with 304 to an unauthorized user.
+    /// Responds with 304 to an unauthorized user, but not to the sidecar's probes.
     IgnoreAuthorization,
+    /// Responds with 304 to anyone, as old MinIO releases do. The sidecar must detect this.
+    ConditionsBeforeAccess,
     /// Responds with 304 although the content has changed.
     IgnoreContentChange,
     /// Responds with 304 and the old headers when only the metadata has changed.
@@ -56,8 +58,11 @@ pub(super) struct OriginState {
     pub(super) clock_skew_secs: i64,
     /// If set, every request gets a 503.
     pub(super) down: bool,
-    /// Method, path and status of each response.
+    /// Method, path and status of each response, except those to access probes.
     pub(super) served: Vec<(Method, String, u16)>,
+    pub(super) probe_statuses: Vec<u16>,
+    /// If set, this is called before each access probe is answered.
+    pub(super) before_probe: Option<fn(&mut Self)>,
     /// If set, each response body pauses halfway until it acquires a permit.
     pub(super) body_gate: Option<Arc<Semaphore>>,
     /// If set, a request with both `If-Match` and `If-None-Match` gets a 412.
@@ -136,6 +141,9 @@ async fn serve(
     let mut state = state.lock().unwrap();
     let path = head.uri.path().to_owned();
     state.request_count += 1;
+    if let Some(before_probe) = state.before_probe.filter(|_| is_probe(&head.headers)) {
+        before_probe(&mut state);
+    }
     let now = Timestamp::now().as_second() + state.clock_skew_secs;
     let mut response = match body {
         Ok(body) => {
@@ -156,7 +164,10 @@ async fn serve(
         let modified = object.modified;
         state.versions.insert((path.clone(), etag), modified);
     }
-    state.served.push((head.method, path, response.status().as_u16()));
+    match is_probe(&head.headers) {
+        true => state.probe_statuses.push(response.status().as_u16()),
+        false => state.served.push((head.method, path, response.status().as_u16())),
+    }
     let headers = response.headers_mut();
     headers.insert(header::DATE, http_date(now).parse().unwrap());
     headers.insert("x-amz-request-id", state.request_count.to_string().parse().unwrap());
@@ -167,6 +178,10 @@ async fn serve(
         Some(gate) => gated_body(body, gate),
         None => body.boxed(),
     }))
+}
+
+fn is_probe(headers: &HeaderMap) -> bool {
+    headers.contains_key("sidecar-probe")
 }
 
 fn gated_body(body: Full<Bytes>, gate: Arc<Semaphore>) -> BoxBody<Bytes, Infallible> {
@@ -191,7 +206,8 @@ impl OriginState {
 }
 
 impl OriginFault {
-    pub(super) const ALL: [Self; 5] = [
+    /// The faults that the sidecar cannot detect.
+    pub(super) const UNDETECTABLE: [Self; 5] = [
         Self::IgnoreAuthorization,
         Self::IgnoreContentChange,
         Self::IgnoreMetadataChange,
@@ -211,14 +227,18 @@ impl OriginFault {
             return None;
         }
         let etag = headers.get(header::IF_NONE_MATCH)?.to_str().ok()?.to_owned();
-        let modified = *state.versions.get(&(path.to_owned(), etag.clone()))?;
+        let modified = match self {
+            Self::ConditionsBeforeAccess => state.objects.get(path).filter(|_| !state.down)?.modified,
+            _ => *state.versions.get(&(path.to_owned(), etag.clone()))?,
+        };
         let allowed = state.is_authorized(path, headers);
         let object = state.objects.get(path);
         let applies = match object {
             None => allowed && self == Self::IgnoreDeletion,
             Some(object) if object.etag() != etag => allowed && self == Self::IgnoreContentChange,
             Some(object) if object.modified != modified => allowed && self == Self::IgnoreMetadataChange,
-            Some(_) => !allowed && self == Self::IgnoreAuthorization,
+            Some(_) if self == Self::IgnoreAuthorization => !allowed && !is_probe(headers),
+            Some(_) => !allowed && self == Self::ConditionsBeforeAccess,
         };
         applies.then(|| {
             let mut response = empty_response(304);

@@ -1,0 +1,120 @@
+//! Remembers which backends check access before they answer 304. RFC 9110 (13.2.1) requires that, but MinIO
+//! did not do it before May 2024 (CVE-2024-36107).
+
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use quick_cache::sync::Cache as Map;
+use sidecar_core::balance::{Backend, stable_hash};
+use sidecar_s3_cache::CacheKey;
+
+const MAX_SERVERS: usize = 1024;
+const MAX_OPEN_OBJECTS: usize = 16 * 1024;
+/// Verdicts expire, because the server behind an address can be replaced.
+const VERDICT_TTL: Duration = Duration::from_secs(600);
+const INCONCLUSIVE_VERDICT_TTL: Duration = Duration::from_secs(10);
+const OPEN_OBJECT_TTL: Duration = Duration::from_secs(60);
+
+/// What one listener knows about the 304 responses of its backends.
+pub(super) struct RevalidationTrust {
+    verdicts: Map<ServerId, RecordedVerdict>,
+    /// When objects were last read without credentials. Such an object shows nothing about its server, but
+    /// needs no protection either.
+    open_objects: Map<(ServerId, CacheKey), Instant>,
+}
+
+/// A backend and one of its virtual hosts, which a gateway may route to different servers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct ServerId {
+    backend: u64,
+    host_hash: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    ChecksAccess,
+    SkipsAccessCheck,
+    /// The server neither allowed nor denied a request without credentials.
+    Inconclusive,
+}
+
+#[derive(Clone)]
+struct RecordedVerdict {
+    verdict: Verdict,
+    expires_at: Instant,
+    problem: Option<Arc<str>>,
+}
+
+impl ServerId {
+    pub(super) fn new<D>(backend: &Backend<D>, host: &[u8]) -> Self {
+        // An AWS endpoint is one service, whose addresses change too often to be probed one by one.
+        let service =
+            backend.host.as_deref().filter(|name| name.trim_end_matches('.').ends_with(".amazonaws.com"));
+        Self {
+            backend: service.map_or(backend.id, |name| stable_hash(name.as_bytes())),
+            host_hash: stable_hash(host),
+        }
+    }
+}
+
+impl RevalidationTrust {
+    pub(super) fn new() -> Self {
+        Self { verdicts: Map::new(MAX_SERVERS), open_objects: Map::new(MAX_OPEN_OBJECTS) }
+    }
+
+    /// Returns whether a server's 304 shows that the caller may read an object, or `None` if that is not known.
+    pub(super) fn is_trusted(&self, server: ServerId, key: CacheKey) -> Option<bool> {
+        match self.verdicts.get(&server).filter(RecordedVerdict::is_current) {
+            Some(recorded) => Some(recorded.verdict == Verdict::ChecksAccess),
+            None => (self.open_objects.get(&(server, key))?.elapsed() < OPEN_OBJECT_TTL).then_some(true),
+        }
+    }
+
+    pub(super) fn record_open_object(&self, server: ServerId, key: CacheKey) {
+        self.open_objects.insert((server, key), Instant::now());
+    }
+
+    /// Records a verdict about the backend at `address`, and logs it if it is a new problem.
+    pub(super) fn record_verdict(&self, server: ServerId, verdict: Verdict, listener: &str, address: &str) {
+        let describe = |cause: &str, remedy: &str| {
+            Some(Arc::<str>::from(format!(
+                "backend {address} of listener {listener} {cause}, so cached reads are authorized with \
+                 unconditional requests; {remedy}"
+            )))
+        };
+        let (ttl, problem) = match verdict {
+            Verdict::ChecksAccess => (VERDICT_TTL, None),
+            Verdict::SkipsAccessCheck => (
+                VERDICT_TTL,
+                describe(
+                    "answers 304 without checking access",
+                    "upgrade it (MinIO: RELEASE.2024-05-27 or later)",
+                ),
+            ),
+            Verdict::Inconclusive => (
+                INCONCLUSIVE_VERDICT_TTL,
+                describe("fails on requests without credentials", "make it answer them with 401 or 403"),
+            ),
+        };
+        let is_new = self.verdicts.get(&server).is_none_or(|previous| previous.verdict != verdict);
+        if let Some(problem) = problem.as_ref().filter(|_| is_new) {
+            tracing::warn!("{problem}");
+        }
+        self.verdicts.insert(server, RecordedVerdict { verdict, expires_at: Instant::now() + ttl, problem });
+    }
+
+    /// Returns a message for each backend whose 304 responses are not trusted.
+    pub(super) fn problems(&self) -> BTreeSet<String> {
+        let current = self.verdicts.iter().filter(|(_, recorded)| recorded.is_current());
+        current.filter_map(|(_, recorded)| recorded.problem.as_deref().map(str::to_owned)).collect()
+    }
+}
+
+impl RecordedVerdict {
+    fn is_current(&self) -> bool {
+        Instant::now() < self.expires_at
+    }
+}

@@ -1,0 +1,100 @@
+//! A 304 authorizes a caller only if its backend is known to check access first.
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use testkit::{pattern, s3::MockS3};
+
+use super::{
+    origin::{MockOrigin, OriginFault},
+    support::{CacheFixture, disk_cache_listener},
+};
+use crate::support::with_step_timeout;
+
+/// Returns a cache that holds `/b/k`, in front of an origin that answers 304 to anyone.
+async fn with_faulty_origin(settings: Value) -> (CacheFixture, TempDir) {
+    let directory = tempfile::tempdir().unwrap();
+    let origin = MockOrigin::start(Some(OriginFault::ConditionsBeforeAccess)).await;
+    let listener = disk_cache_listener(&directory, settings);
+    let cached = CacheFixture::with_origin(origin, MockS3::start().await, listener).await;
+    cached.put("/b/k", "private");
+    assert_eq!(cached.request("alice", "/b/k", "").await.text(), "private");
+    (cached, directory)
+}
+
+async fn assert_only_alice_reads(cached: &CacheFixture) {
+    for (user, status) in [("", 403), ("bob", 403), ("alice", 200), ("", 403)] {
+        assert_eq!(cached.request(user, "/b/k", "").await.status(), status, "{user}");
+    }
+}
+
+#[tokio::test]
+async fn sound_backend_is_probed_once() {
+    let (cached, _directory) = CacheFixture::on_disk(json!({})).await;
+    for path in ["/b/one", "/b/two"] {
+        cached.put(path, "private");
+        for status in [200, 304, 304] {
+            assert_eq!(cached.origin_statuses("alice", path, "").await, [status]);
+        }
+    }
+    assert_eq!(cached.origin.state().probe_statuses, [403, 403, 304]);
+}
+
+#[tokio::test]
+async fn faulty_backend_gets_unconditional_requests() {
+    let (cached, _directory) = with_faulty_origin(json!({})).await;
+    assert_only_alice_reads(&cached).await;
+    assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [200]);
+    cached.put("/b/large", pattern(4 << 20));
+    let status = Some("sidecar; fwd=stale; detail=body-from-store");
+    let hit =
+        async { while cached.request("alice", "/b/large", "").await.header("cache-status") != status {} };
+    with_step_timeout("a body from the cache", hit).await;
+}
+
+#[tokio::test]
+async fn open_object_does_not_vouch_for_backend() {
+    let (cached, _directory) = with_faulty_origin(json!({})).await;
+    cached.put("/public/k", "open");
+    for status in [200, 304, 304] {
+        assert_eq!(cached.origin_statuses("alice", "/public/k", "").await, [status]);
+    }
+    assert_eq!(cached.origin.state().probe_statuses, [206]);
+    assert_only_alice_reads(&cached).await;
+}
+
+#[tokio::test]
+async fn sound_backend_does_not_vouch_for_another() {
+    let (cached, _directory) = with_faulty_origin(json!({})).await;
+    cached.sidecar.sites[0].set_backends(&[cached.origin.address, cached.origin.sidecar_facing_address]);
+    cached.request_until("/b/k", &[304]).await;
+    for _ in 0..20 {
+        assert_only_alice_reads(&cached).await;
+    }
+}
+
+#[tokio::test]
+async fn deletion_during_probe_does_not_vouch_for_backend() {
+    let (cached, _directory) = with_faulty_origin(json!({})).await;
+    cached.put("/b/deleted", "private");
+    cached.origin.state().before_probe = Some(|state| drop(state.objects.remove("/b/deleted")));
+    for status in [200, 404] {
+        assert_eq!(cached.request("alice", "/b/deleted", "").await.status(), status);
+    }
+    assert_only_alice_reads(&cached).await;
+}
+
+#[tokio::test]
+async fn failed_probe_authorizes_nobody() {
+    let (cached, _directory) = with_faulty_origin(json!({})).await;
+    cached.origin.state().before_probe = Some(|state| state.down = true);
+    assert_eq!(cached.request("", "/b/k", "").await.status(), 503);
+}
+
+#[tokio::test]
+async fn own_conditional_request_earns_no_grant() {
+    let (cached, _directory) = with_faulty_origin(json!({"revalidateAfter": "1h"})).await;
+    let response = cached.request("alice", "/b/k", "").await;
+    let condition = format!("If-None-Match: {}\r\n", response.header("etag").unwrap());
+    assert_eq!(cached.request("", "/b/k", &condition).await.status(), 304);
+    assert_only_alice_reads(&cached).await;
+}
