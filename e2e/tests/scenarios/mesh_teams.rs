@@ -4,13 +4,17 @@ use anyhow::{Result, ensure};
 use crds::policy::conditions;
 use e2e::{
     Namespace,
-    mesh::{PROPAGATION_TIMEOUT, mesh_policy, protocols_deployment, protocols_service, send, with_account},
+    heartbeats::{ensure_converged, heartbeat_deployment, kv_policy},
+    mesh::{
+        PROPAGATION_TIMEOUT, mesh_policy, protocols_deployment, protocols_service, send, wait_until_served,
+        with_account,
+    },
     with_namespace,
 };
 use serde_json::{Value, json};
 use testkit::{
     eventually,
-    manifests::{pod, policy, with_injection_enabled},
+    manifests::{LOAD_REPORT_PORT, listener, pod, policy, service_backend, with_injection_enabled},
 };
 
 const CALLERS: [&str; 2] = ["web", "ops"];
@@ -22,6 +26,44 @@ async fn team_policy_neither_weakens_nor_blocks_mesh() -> Result<()> {
         let deleted = ns.kubectl(&["delete", "clustersidecarpolicy", &ns.name], "").await;
         result?;
         deleted?.require_success().map(drop)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn later_policies_join_mesh_and_share_store() -> Result<()> {
+    with_namespace("mesh-joined", async |ns| {
+        ns.apply(&[protocols_service("api", "api")]).await?;
+        let mut mesh = mesh_policy("Redirect", json!({"mode": "Strict", "open": [{"ports": [LOAD_REPORT_PORT]}]}));
+        // Like the README's policy, this one has only `mesh` and `capture`.
+        mesh["spec"]["injection"] = json!({});
+        let mut team = policy("team", &[listener("api", 9000, &[service_backend("api")])]);
+        let mut store = kv_policy("store");
+        store["spec"]["combine"] = json!(true);
+        store["spec"]["files"] = json!({
+            "mountPath": "/config", "items": [{"path": "motd", "configMap": {"name": "motd", "key": "text"}}],
+        });
+        let motd = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "motd"}, "data": {"text": "hello"}});
+        ns.apply(&[motd]).await?;
+        let writers = ["client", "meshed", "alone"];
+        for (policy, apps) in [(&mut mesh, &["api", "client", "meshed"][..]), (&mut team, &["client"]), (&mut store, &writers)] {
+            policy["spec"]["podSelector"] = json!({"matchExpressions": [{"key": "app", "operator": "In", "values": apps}]});
+            ns.apply_policy(policy).await?;
+        }
+        ns.apply(&[with_injection_enabled(protocols_deployment("api", 1))]).await?;
+        ns.apply(&writers.map(|name| heartbeat_deployment(name, 1))).await?;
+        ns.wait_for_rollout("api").await?;
+        let mut pods = Vec::new();
+        for name in writers {
+            pods.extend(ns.wait_for_rollout(name).await?);
+        }
+        // The ports of `api` are closed, so the team's listener works only through the mesh.
+        let urls = ["http://127.0.0.1:9000/orders".to_owned()];
+        wait_until_served(ns, "deployment/client", &urls, "order").await?;
+        let text = ns.exec("deployment/client", &["busybox", "cat", "/config/motd"]).await?;
+        ensure!(text == "hello", "the file has {text:?}");
+        // Each of these pods has a different main policy.
+        ensure_converged(ns, &pods).await
     })
     .await
 }

@@ -22,6 +22,7 @@ mod node_agent;
 mod offline;
 mod opt_in;
 mod output;
+mod overlap;
 mod plugin;
 mod pod;
 mod pod_proxy;

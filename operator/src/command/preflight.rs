@@ -261,7 +261,11 @@ async fn check_operator(client: &Client, namespace: &str) -> Vec<Finding> {
 async fn check_webhook(client: &Client, namespace: &str) -> Finding {
     let pod: Result<Pod, _> = serde_json::from_value(serde_json::json!({
         "metadata": {"generateName": "sidecar-check-", "annotations": {annotations::INJECT: "true"}},
-        "spec": {"containers": [{"name": "check", "image": "none"}]},
+        // The namespace may enforce the restricted Pod Security Standard.
+        "spec": {"containers": [{"name": "check", "image": "none", "securityContext": {
+            "runAsNonRoot": true, "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
+            "seccompProfile": {"type": "RuntimeDefault"},
+        }}]},
     }));
     let Ok(pod) = pod else { return Finding::new(Severity::Error, "failed to build the test pod") };
     let dry_run = PostParams { dry_run: true, ..PostParams::default() };

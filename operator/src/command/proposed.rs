@@ -21,6 +21,7 @@ use super::{
     finding::{Finding, Severity},
     labels, limits, mesh_check,
     offline::OfflineInjector,
+    overlap,
     policies::{self, LoadedPolicyFiles},
     references::check_service_references,
     services::ServiceLookup,
@@ -78,6 +79,7 @@ pub(super) async fn check_files(
         states.insert(pod_namespace, namespace_state);
     }
     if let Some(client) = client {
+        findings.extend(overlap::check_running_pods(&policies, namespace, client).await);
         let pod_namespaces: Vec<&str> = states.keys().map(String::as_str).collect();
         for pod_namespace in &pod_namespaces {
             findings.extend(limits::load_limits_from_cluster(&mut cluster, client, pod_namespace).await);

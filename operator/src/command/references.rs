@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crds::{
-    names::{self, annotations::EXPORT_TO},
-    policy::SidecarPolicy,
-};
+use crds::{names::annotations::EXPORT_TO, policy::SidecarPolicy};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::{Api, Client, ResourceExt};
 use serde_json::Value;
@@ -18,6 +15,7 @@ use super::{
 use crate::{
     errors::format_error_chain,
     index::{Index, MaybeParsed, NamespaceInfo, ObjectKey, PolicyInfo, ServiceInfo},
+    inject::kv_group,
     inject::services::ServiceInfoSource,
     resolve::resolve,
 };
@@ -34,14 +32,14 @@ pub(super) async fn check_service_references(
     manifests: &[Document],
     client: Option<&Client>,
 ) -> Vec<(Severity, String)> {
-    let kv_service = names::kv_service_name(&policy.name_any());
+    let kv_services = kv_group::service_names(&policy.name_any());
     let mut namespaced = policy.clone();
     namespaced.metadata.namespace = Some(namespace.to_owned());
     let Some(info) = PolicyInfo::parse(MaybeParsed(Ok(namespaced))) else { return Vec::new() };
     let index = Index::default();
     let mut problems = Vec::new();
     let mut other_namespaces = BTreeSet::new();
-    for key in info.referenced_services.iter().filter(|service| service.name != kv_service) {
+    for key in info.referenced_services.iter().filter(|service| !kv_services.contains(&service.name)) {
         match find_service(key, namespace, services, client).await {
             Ok(service) => {
                 index.services.set(key.clone(), service);

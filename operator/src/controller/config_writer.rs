@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     index::{Index, ObjectKey, PolicyInfo},
+    inject::select::is_mesh_only,
     resolve::deleted::{LastAppliedConfig, can_rebuild_config},
 };
 
@@ -164,9 +165,8 @@ impl ConfigWriter {
     /// Returns the Programmed condition of a policy with a mesh, if its changes do not reach the pods that add
     /// it to another policy.
     pub(super) fn blocked_condition(&self, policy: &PolicyInfo) -> Option<ConditionUpdate> {
-        let spec = &policy.policy.as_ref().ok().filter(|policy| policy.spec.mesh.is_some())?.spec;
-        let needed =
-            if spec.listeners().next().is_some() { AppliedPart::ValidPolicies } else { AppliedPart::Mesh };
+        let parsed = policy.policy.as_ref().ok().filter(|policy| policy.spec.mesh.is_some())?;
+        let needed = if is_mesh_only(parsed) { AppliedPart::Mesh } else { AppliedPart::ValidPolicies };
         let by_policy = self.index.pods_by_policy(&policy.key.namespace);
         let states = self.states.lock();
         by_policy.combined_policy_names().iter().find_map(|name| {

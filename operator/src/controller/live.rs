@@ -21,9 +21,7 @@ pub(super) async fn is_policy_in_use(client: &Client, policy: &ObjectKey) -> Res
     loop {
         let page = api.list_metadata(&params).await?;
         let mut pods = page.items.into_iter().filter_map(|pod| PodInfo::parse(pod, false));
-        if pods.any(|pod| {
-            pod.injected_policy().is_some_and(|injected| depends_on_policy(injected, &policy.name))
-        }) {
+        if pods.any(|pod| depends_on_policy(&pod, &policy.name)) {
             return Ok(true);
         }
         match page.metadata.continue_.filter(|token| !token.is_empty()) {

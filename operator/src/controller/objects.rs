@@ -19,6 +19,7 @@ use crate::{
         Digest, MeshSelection, ObjectKey, OwnedKind, config_map_digest, role_binding_digest, role_digest,
         service_digest,
     },
+    inject::kv_group,
     resolve::deleted::ConfigProvenance,
 };
 
@@ -63,7 +64,17 @@ impl DesiredObject {
     /// Builds the headless Service for peer discovery in a policy's key-value group. It includes unready
     /// pods, because a sidecar becomes ready only after syncing from its peers.
     pub(super) fn kv_service(policy: &ObjectKey) -> Self {
-        let key = ObjectKey::new(&policy.namespace, names::kv_service_name(&policy.name));
+        Self::peer_service(policy, names::kv_service_name(&policy.name), labels::MAIN_POLICY_NAME)
+    }
+
+    /// Like [`Self::kv_service`], for the pods of the group whose main policy is another one.
+    pub(super) fn added_kv_service(policy: &ObjectKey) -> Self {
+        let [_, name] = kv_group::service_names(&policy.name);
+        Self::peer_service(policy, name, kv_group::ADDED_GROUP_LABEL)
+    }
+
+    fn peer_service(policy: &ObjectKey, name: String, label: &str) -> Self {
+        let key = ObjectKey::new(&policy.namespace, name);
         let port = ServicePort {
             name: Some(KV_PEERS_PORT_NAME.to_owned()),
             port: KV_PEERS_PORT.into(),
@@ -76,9 +87,7 @@ impl DesiredObject {
             spec: Some(ServiceSpec {
                 cluster_ip: Some("None".to_owned()),
                 publish_not_ready_addresses: Some(true),
-                selector: Some(
-                    [(labels::MAIN_POLICY_NAME.to_owned(), names::policy_label(&policy.name))].into(),
-                ),
+                selector: Some([(label.to_owned(), names::policy_label(&policy.name))].into()),
                 ports: Some(vec![port]),
                 ..ServiceSpec::default()
             }),

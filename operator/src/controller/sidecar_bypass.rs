@@ -1,7 +1,7 @@
 //! Reports pods that bypass their sidecar for a hostname that the policy redirects to it. The webhook records
 //! these hostnames in a pod annotation.
 
-use crds::names::annotations;
+use crds::names::{self, annotations};
 
 use super::conditions::{ConditionStatus, ConditionUpdate, pluralize};
 use crate::{
@@ -13,10 +13,8 @@ use crate::{
 /// Returns `None` if no pod does.
 pub(super) fn bypass_condition(policy: &ObjectKey, index: &Index) -> Option<ConditionUpdate> {
     let by_policy = index.pods_by_policy(&policy.namespace);
-    let combined = by_policy
-        .combined_policy_names()
-        .iter()
-        .filter(|name| crate::index::depends_on_policy(name, &policy.name));
+    let combined =
+        by_policy.combined_policy_names().iter().filter(|name| names::first_policy_name(name) == policy.name);
     let mut pod_count = 0;
     let mut first: Option<(String, BypassedHostname)> = None;
     for pod in combined.chain([&policy.name]).flat_map(|name| by_policy.injected_pods(name)) {

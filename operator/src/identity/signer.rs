@@ -174,6 +174,11 @@ impl IdentitySigner {
         let mut certificate = base_cert_params(ValidityPeriod { not_before: now, not_after });
         certificate.subject_alt_names =
             vec![SanType::URI(uri.try_into()?), SanType::DnsName(group.try_into()?)];
+        // An added policy may provide the key-value store. The relay takes the first name for the main policy.
+        for added in names::policy_names_after_first(policy) {
+            let group = names::dns_san_for_policy(namespace, added);
+            certificate.subject_alt_names.push(SanType::DnsName(group.try_into()?));
+        }
         certificate.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         certificate.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];

@@ -320,7 +320,7 @@ mod tests {
         let pod = PodInfo { opted_in: true, ..PodInfo::default() };
         let change = index.pods.set(ObjectKey::new("a", "pod"), Some(pod));
         index.on_pods_changed(&Vec::from_iter(change));
-        assert_eq!(take_requeued(&index), ["a/one"], "only the policy that matches the pod");
+        assert_eq!(take_requeued(&index), ["a/one", "a/two"], "only the policies that select the pod");
 
         index.nodes.set(ObjectKey::new("", "node"), Some(NodeInfo::LegacyKubelet(Default::default())));
         index.on_nodes_changed();

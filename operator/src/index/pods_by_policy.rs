@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{effective::PolicyRevisions, intern::MetadataMap, objects::PodInfo};
 use crate::{
-    inject::select::{PolicySelection, choose_policy},
+    inject::select::{PolicySelection, choose_policy, selector_matches},
     webhook::PolicyList,
 };
 
@@ -90,6 +90,11 @@ impl PodsByPolicy {
         self.by_matching_policy.get(policy).into_iter().flat_map(|pods| pods.values())
     }
 
+    /// Returns the names of the policies and combinations that match a pod.
+    pub(crate) fn matched_policy_names(&self) -> impl Iterator<Item = &str> {
+        self.by_matching_policy.keys().map(String::as_str)
+    }
+
     /// Returns each combined policy (several policies merged into one sidecar) that includes `policy`, with
     /// the pods that it matches.
     pub(crate) fn matched_pods_by_combined_policy<'a>(
@@ -144,6 +149,16 @@ impl<'a> PolicyMatcher<'a> {
             | PolicySelection::NoMatch { .. } => None,
         };
         self.cache.entry(match_key).or_insert_with(choose).clone()
+    }
+
+    /// Returns the names of the policies that select any pod matched so far, even if they lost it to another.
+    pub(super) fn selecting_policies(&self) -> impl Iterator<Item = &str> {
+        let selects = |policy: &&Arc<SidecarPolicy>| {
+            self.cache.iter().any(|((labels, _), winner)| {
+                winner.is_some() && selector_matches(&policy.spec.pod_selector, labels)
+            })
+        };
+        self.policies.iter().filter(selects).filter_map(|policy| policy.metadata.name.as_deref())
     }
 }
 

@@ -67,9 +67,9 @@ impl Index {
     ) -> Option<PolicyInfo> {
         let mut policies = self.source_policies(key);
         policies.retain(|policy| predicate(policy));
-        let (CombinedPolicy { policy, added_listeners, .. }, deleted_policies) =
+        let (CombinedPolicy { policy, added_listeners, setting_owners, .. }, deleted_policies) =
             select::combine_existing_policies(&policies, &key.namespace, &key.name)?;
-        let sources = CombinedPolicySources { deleted_policies, added_listeners };
+        let sources = CombinedPolicySources { deleted_policies, added_listeners, setting_owners };
         Some(PolicyInfo::from_combined_policy(key.clone(), policy, sources))
     }
 
@@ -100,15 +100,21 @@ impl Index {
         policies
     }
 
-    /// Returns the keys of `main` and of every merged policy based on it. Together, their pods form one
-    /// key-value group.
-    pub fn kv_group_policies(&self, main: &ObjectKey) -> Vec<ObjectKey> {
+    /// Returns the keys of `main` and of every merged policy based on it.
+    pub fn policies_based_on(&self, main: &ObjectKey) -> Vec<ObjectKey> {
         let by_policy = self.pods_by_policy(&main.namespace);
         let combinations = by_policy
             .combined_policy_names()
             .iter()
             .filter(|name| names::first_policy_name(name) == main.name);
         combinations.chain([&main.name]).map(|name| ObjectKey::new(&main.namespace, name)).collect()
+    }
+
+    /// Returns `true` if the policy is, or can be, added to pods whose main policy is another one.
+    pub(crate) fn is_addition(&self, key: &ObjectKey) -> bool {
+        let is_added = |name: &String| names::policy_names_after_first(name).any(|added| added == key.name);
+        self.source_policies(key).iter().any(|policy| policy.spec.combine)
+            || self.pods_by_policy(&key.namespace).combined_policy_names().iter().any(is_added)
     }
 
     /// Returns a policy as the user wrote it, without defaults. If `key` refers to a cluster policy as

@@ -16,7 +16,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use kube::ResourceExt;
 
 use super::{cache::ObjectKey, lenient::MaybeParsed};
-use crate::inject::select::{self, CombinedPolicySources};
+use crate::inject::{
+    kv_group,
+    select::{self, CombinedPolicySources},
+};
 
 /// A cached policy, which may be one that this release cannot parse.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,7 +31,7 @@ pub struct PolicyInfo {
     pub policy: Result<Arc<SidecarPolicy>, String>,
     /// For an unparsable policy, a placeholder that selects the same pods.
     pub selector_placeholder: Option<Arc<SidecarPolicy>>,
-    /// Every Service that the policy references, whether or not it exists, plus the Service of its key-value
+    /// Every Service that the policy references, whether or not it exists, plus the Services of its key-value
     /// group.
     pub referenced_services: BTreeSet<ObjectKey>,
     /// Set if this entry represents several policies merged into one sidecar.
@@ -225,11 +228,10 @@ impl ClusterPolicyInfo {
 }
 
 fn referenced_services(policy: &SidecarPolicy, namespace: &str) -> BTreeSet<ObjectKey> {
-    let group = policy
-        .spec
-        .kv
-        .as_ref()
-        .map(|_| ObjectKey::new(namespace, names::kv_service_name(&policy.name_any())));
+    let name = policy.name_any();
+    let owner = kv_group::added_owner(policy).unwrap_or(names::first_policy_name(&name));
+    let group = policy.spec.kv.iter().flat_map(|_| kv_group::service_names(owner));
+    let group = group.map(|service| ObjectKey::new(namespace, service));
     let backends = policy.spec.listeners().flat_map(|listener| listener.backends).flatten();
     let captured = policy.spec.capturing_listeners().filter_map(|listener| match listener.name {
         CapturedName::Service(service) => Some(service),

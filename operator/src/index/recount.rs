@@ -20,8 +20,8 @@ impl Index {
         Arc::clone(&self.refresh_namespace_pods(&mut self.pods_by_policy.lock(), namespace).pods)
     }
 
-    /// Updates the per-policy pod groups. Returns every policy that a changed pod matched or was injected
-    /// with, before or after the change.
+    /// Updates the per-policy pod groups. Returns every policy that selects a changed pod or was injected
+    /// into it, before or after the change.
     pub(crate) fn apply_pod_changes(&self, changes: &[CacheChange<PodInfo>]) -> BTreeSet<ObjectKey> {
         let mut by_namespace: HashMap<&str, Vec<&CacheChange<PodInfo>>> = HashMap::new();
         for change in changes {
@@ -48,6 +48,7 @@ impl Index {
                     pods.add(Arc::clone(after), new_match);
                 }
             }
+            affected.extend(matcher.selecting_policies().map(|policy| ObjectKey::new(namespace, policy)));
         }
         affected
     }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     api_health::ApiServerHealth,
-    inject::{SYSTEM_NAMESPACE, cluster::ClusterInfo},
+    inject::{SYSTEM_NAMESPACE, cluster::ClusterInfo, kv_group::ADDED_GROUP_LABEL},
     sidecars::DesiredConfig,
 };
 
@@ -169,9 +169,13 @@ impl Index {
     /// Returns `true` if any unfinished pod was injected with this policy.
     pub fn is_policy_in_use(&self, policy: &ObjectKey) -> bool {
         let by_policy = self.pods_by_policy(&policy.namespace);
-        let combinations =
-            by_policy.combined_policy_names().iter().filter(|name| depends_on_policy(name, &policy.name));
-        combinations.chain([&policy.name]).any(|name| by_policy.injected_pods(name).next().is_some())
+        let combinations = by_policy
+            .combined_policy_names()
+            .iter()
+            .filter(|name| names::is_part_of_combined_policy(&policy.name, name));
+        combinations
+            .chain([&policy.name])
+            .any(|name| by_policy.injected_pods(name).any(|pod| depends_on_policy(pod, &policy.name)))
     }
 
     /// Returns the name and UID of each pod whose sidecar should run the policy's configuration.
@@ -286,10 +290,13 @@ pub(crate) struct StaleConfigMap {
     pub(crate) has_other_bundle: bool,
 }
 
-/// Returns `true` if a pod injected with `injected_policy` needs the objects of `policy`. A pod with merged
-/// policies also needs the objects of its main policy, such as the key-value Service.
-pub(crate) fn depends_on_policy(injected_policy: &str, policy: &str) -> bool {
-    injected_policy == policy || names::first_policy_name(injected_policy) == policy
+/// Returns `true` if a pod needs the objects of `policy`. A pod with merged policies also needs those of its
+/// main policy, and the Services of its key-value group.
+pub(crate) fn depends_on_policy(pod: &PodInfo, policy: &str) -> bool {
+    let is_group = |label: &String| names::policy_from_label(label) == policy;
+    pod.injected_policy()
+        .is_some_and(|injected| injected == policy || names::first_policy_name(injected) == policy)
+        || pod.labels.get(ADDED_GROUP_LABEL).is_some_and(is_group)
 }
 
 #[cfg(test)]

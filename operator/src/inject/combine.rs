@@ -1,59 +1,56 @@
-//! Merges policies into one sidecar: the main policy plus the listeners and meshes of policies that set
-//! `combine`. The main policy wins conflicts between listeners. Does no I/O.
+//! Merges the policies of one sidecar into its main policy, which wins conflicts outside the mesh. Does no I/O.
 
 use std::{collections::BTreeMap, iter, sync::Arc};
 
 use crds::{
     listener::ListenerView,
     names::{self, KV_PEERS_PORT, MESH_REDIRECT_PORT, MESH_TUNNEL_PORT},
-    policy::{BackendReference, CaptureMode, SidecarPolicy, SidecarPolicySpec},
+    policy::{BackendReference, SidecarPolicy, SidecarPolicySpec},
     units::ListenAddress,
 };
 use kube::ResourceExt;
 
 use super::{
     cache,
+    combine_settings::{KV_SETTING, PolicyConflict, SettingsMerger},
+    kv_group,
     mesh::{extra_plaintext_fields, merge_meshes},
 };
 
-/// A setting that was skipped because it conflicts with another policy of the same sidecar.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PolicyConflict {
-    /// Name of the policy that has the setting.
-    pub policy: String,
-    /// The setting, such as `listener web` or `mesh.open`.
-    pub setting: String,
-    pub reason: String,
-    pub remedy: &'static str,
-}
-
-/// Several policies merged into one. Its name lists all of them. Everything except the listeners and the
-/// mesh comes from the main policy.
+/// Several policies merged into one. Its name lists all of them.
 #[derive(Debug, Clone)]
 pub struct CombinedPolicy {
     pub policy: SidecarPolicy,
     /// Names of the listeners added, by contributing policy.
     pub added_listeners: BTreeMap<String, Vec<String>>,
+    /// The added policy that provides each other setting, such as `kv`.
+    pub setting_owners: BTreeMap<String, String>,
     pub conflicts: Vec<PolicyConflict>,
 }
 
-/// Merges the listeners and meshes of `additions` into the main policy, in order.
+/// Merges `additions` into the main policy, in order.
 pub fn combine(main: &SidecarPolicy, additions: &[Arc<SidecarPolicy>]) -> CombinedPolicy {
     let mut policy = main.clone();
     let mut added = BTreeMap::new();
     let mut conflicts = Vec::new();
+    let mut setting_owners = BTreeMap::new();
+    let all: Vec<&SidecarPolicy> = iter::once(main).chain(additions.iter().map(Arc::as_ref)).collect();
+    let has_mesh = all.iter().any(|policy| policy.spec.mesh.is_some());
     for addition in additions {
+        SettingsMerger { addition, has_mesh, owners: &mut setting_owners, conflicts: &mut conflicts }
+            .merge_into(&mut policy.spec);
+        if setting_owners.get(KV_SETTING) == Some(&addition.name_any()) {
+            kv_group::record_owner(&mut policy, addition);
+        }
         added.insert(addition.name_any(), merge_listeners(&mut policy.spec, addition, &mut conflicts));
     }
-    let all: Vec<&SidecarPolicy> = iter::once(main).chain(additions.iter().map(Arc::as_ref)).collect();
     merge_mesh(&mut policy.spec, &all, &mut conflicts);
     let added_names = additions.iter().map(|addition| addition.name_any());
     policy.metadata.name = Some(names::combined_policy_name(&main.name_any(), added_names));
-    CombinedPolicy { policy, added_listeners: added, conflicts }
+    CombinedPolicy { policy, added_listeners: added, setting_owners, conflicts }
 }
 
-/// Merges the meshes of `policies` into `spec`. A mesh brings its `capture: Redirect`, or a Strict one would
-/// lose its inbound filter.
+/// Merges the meshes of `policies` into `spec`.
 fn merge_mesh(
     spec: &mut SidecarPolicySpec,
     policies: &[&SidecarPolicy],
@@ -65,9 +62,6 @@ fn merge_mesh(
         return;
     };
     for (policy, mesh) in blocks {
-        if policy.spec.capture == CaptureMode::Redirect {
-            spec.capture = CaptureMode::Redirect;
-        }
         if mesh.access.mode != merged.access.mode {
             conflicts.extend(extra_plaintext_fields(mesh, &merged).into_iter().map(|field| PolicyConflict {
                 policy: policy.name_any(),
@@ -114,7 +108,7 @@ fn merge_listeners(
     let mut added = Vec::new();
     for listener in addition.spec.listeners() {
         let name = listener.name.to_owned();
-        match prepare_listener(spec, addition, &listener) {
+        match find_listener_conflict(spec, addition, &listener) {
             None => {
                 spec.copy_listener_from(&addition.spec, &listener);
                 added.push(name);
@@ -130,10 +124,9 @@ fn merge_listeners(
     added
 }
 
-/// Checks whether the listener `new` can be added to `spec`, and returns the reason if it conflicts. If there
-/// is no conflict, adds the volume mounts for its Unix socket and its cache to `spec`.
-fn prepare_listener(
-    spec: &mut SidecarPolicySpec,
+/// Returns the reason if the listener `new` cannot be added to `spec`.
+fn find_listener_conflict(
+    spec: &SidecarPolicySpec,
     addition: &SidecarPolicy,
     new: &ListenerView<'_, BackendReference>,
 ) -> Option<String> {
@@ -160,19 +153,13 @@ fn prepare_listener(
     );
     let http = addition.spec.http.iter().find(|listener| listener.name == new.name);
     let cache_mount = http.and_then(|listener| cache::mount_for(&addition.spec, listener));
-    let mut mounts = spec.injection.volume_mounts.clone();
-    for (needed, is_for_cache) in [(socket_mount, false), (cache_mount, true)] {
-        let Some(needed) = needed else { continue };
-        match mounts.iter().find(|mount| mount.mount_path == needed.mount_path) {
-            Some(mount) if mount.name != needed.name || is_for_cache && mount.read_only => {
-                return Some(format!("volume {} is mounted at {}", mount.name, mount.mount_path));
-            }
-            Some(_) => {}
-            None => mounts.push(needed.clone()),
-        }
-    }
-    spec.injection.volume_mounts = mounts;
-    None
+    [(socket_mount, false), (cache_mount, true)].into_iter().find_map(|(needed, is_for_cache)| {
+        let needed = needed?;
+        let mount =
+            spec.injection.volume_mounts.iter().find(|mount| mount.mount_path == needed.mount_path)?;
+        let is_unusable = mount.name != needed.name || is_for_cache && mount.read_only;
+        is_unusable.then(|| format!("volume {} is mounted at {}", mount.name, mount.mount_path))
+    })
 }
 
 #[cfg(test)]

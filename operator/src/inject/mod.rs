@@ -12,10 +12,12 @@ mod cache;
 pub(crate) mod captured;
 pub mod cluster;
 pub mod combine;
+pub mod combine_settings;
 mod conflict;
 mod credentials;
 mod error;
 mod files;
+pub mod kv_group;
 pub mod limit_range;
 pub mod mesh;
 pub mod mesh_drift;
@@ -48,7 +50,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bounds::SidecarBounds;
 use captured::HostCapturePlan;
-use combine::PolicyConflict;
 use crds::{
     names::{annotations, labels, policy_label, volumes},
     policy::{ImagePullPolicy, SidecarPolicy},
@@ -369,20 +370,7 @@ fn inject_opted_in_pod(
                 .to_owned(),
         );
     }
-    if let Some(other) = select::runner_up_policy(policies, &policy, &pod.labels(), &annotations) {
-        warnings.push(format!(
-            "using policy {}; policy {other} also selects the pod but is ignored",
-            policy.name_any()
-        ));
-    }
-    for PolicyConflict { policy: owner, setting, reason, .. } in
-        select::policy_conflicts(policies, namespace, &policy.name_any())
-    {
-        warnings.push(format!("{setting} of policy {owner} is skipped: {reason}"));
-    }
-    for name in select::excess_combining_policies(policies, &policy.name_any(), namespace, &pod.labels()) {
-        warnings.push(format!("policy {name} is ignored: the limit of eight combined policies is reached"));
-    }
+    warnings.extend(select::selection_warnings(policies, &policy, namespace, &pod.labels(), &annotations));
     if template.placement == SidecarPlacement::Native && !platform.supports_native_sidecars {
         warnings.push(
             "mode Native: the pod will not start on nodes older than 1.29; do not schedule it there"
@@ -459,7 +447,7 @@ fn build_full_injection(
         record.push((annotations::MESH, String::new()));
     }
     let mut patch = patch::set_annotations(pod, record);
-    patch.extend(patch::add_label(pod, labels::MAIN_POLICY_NAME, &policy_label(&name)));
+    patch.extend(label_patch(pod, policy));
     patch.extend(patch::add_volumes(pod, &template.volumes, |_| true));
     patch.extend(patch::add_shared_mounts(pod, &template.shared_mounts()));
     if template.serves_aws_credentials {
@@ -492,7 +480,7 @@ fn build_reinjection(
     let recorded = annotations.get(annotations::INJECTED_GENERATION).and_then(|text| text.parse().ok());
     let mut patch = patch::record_service_account(pod);
     patch.extend(pull_secrets::add_missing(pod, &template.pull_secrets));
-    patch.extend(patch::add_label(pod, labels::MAIN_POLICY_NAME, &policy_label(&policy.name_any())));
+    patch.extend(label_patch(pod, policy));
     patch.extend(patch::add_volumes(pod, &template.volumes, |volume| pod::mounts_volume(sidecar, volume)));
     // Mount a shared volume in the application only if the existing sidecar mounts it too. Otherwise nothing
     // would write to it, as happens if files were added to the policy after injection.
@@ -522,6 +510,18 @@ fn build_reinjection(
         patch,
         warnings,
     }
+}
+
+/// Returns the patch that labels a pod with its main policy, and with an added one that provides its store.
+fn label_patch(pod: &PodView<'_>, policy: &SidecarPolicy) -> Vec<PatchOperation> {
+    let main = patch::add_label(pod, labels::MAIN_POLICY_NAME, &policy_label(&policy.name_any()));
+    let group = kv_group::added_owner(policy).map(policy_label);
+    let missing = group.filter(|group| pod.labels().get(kv_group::ADDED_GROUP_LABEL) != Some(group));
+    let added = missing.map(|group| {
+        let path = format!("/metadata/labels/{}", crds::json_pointer::escape(kv_group::ADDED_GROUP_LABEL));
+        patch::add(&path, group.into())
+    });
+    main.into_iter().chain(added).collect()
 }
 
 /// Formats the decision for the pod's annotation and the audit log. Generation 0 means that the policy has

@@ -303,6 +303,12 @@ fn check_quantity_at_least(
     Ok(())
 }
 
+/// Returns `false` if the memory limit is too low for a key-value store of this size.
+pub(super) fn has_memory_for_store(resources: &Resources, kv_size: &ByteSize) -> bool {
+    let needed_bytes = u128::from(mebibytes(kv_size) + MIN_KV_HEADROOM_MIB) << 20;
+    resources.limits.memory.as_ref().is_none_or(|limit| limit.thousandths() / 1000 >= needed_bytes)
+}
+
 fn kv_size_with_headroom(kv_size: &ByteSize, headroom_mib: u64) -> String {
     format!("{}Mi", mebibytes(kv_size) + headroom_mib)
 }

@@ -1,18 +1,19 @@
 //! Selects the policy for an opted-in pod, deterministically. A policy named by the pod wins. Otherwise
 //! matching policies are ordered by priority, then age, then name. Policies that set `combine` rank last and
-//! are merged into the winner.
+//! are merged into the winner. So is a policy that has only a mesh, into the one that it would hide.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use crds::{
     names::{self, annotations},
-    policy::{SidecarPolicy, SidecarPolicySpec},
+    policy::{Injection, InjectionMode, SidecarPolicy, SidecarPolicySpec},
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kube::ResourceExt;
 
 use super::{
-    combine::{CombinedPolicy, PolicyConflict, combine},
+    combine::{CombinedPolicy, combine},
+    combine_settings::PolicyConflict,
     error::quote_truncated,
 };
 
@@ -57,7 +58,7 @@ pub fn choose_policy(
     let readable = || readable_policies(policies, namespace);
     if let Some(name) = annotations.get(annotations::POLICY) {
         return match find_readable_policy(policies, namespace, name) {
-            Some(policy) => merge_combining_policies(policy, policies, namespace, labels),
+            Some(policy) => merge_combining_policies(policy, Vec::new(), policies, namespace, labels),
             None => {
                 let mut existing: Vec<String> = readable().map(|policy| policy.name_any()).collect();
                 existing.sort();
@@ -68,14 +69,55 @@ pub fn choose_policy(
     let selecting = policies.iter().filter(|policy| {
         selector_matches(&policy.spec.pod_selector, labels) && is_visible(policy, namespace)
     });
-    if let Some(policy) = selecting.min_by_key(|policy| (policy.spec.combine, precedence_key(policy))) {
-        return merge_combining_policies(policy, policies, namespace, labels);
+    let mut ranked: Vec<&Arc<SidecarPolicy>> = selecting.collect();
+    ranked.sort_by_cached_key(|policy| (policy.spec.combine, precedence_key(policy)));
+    if let Some((main, meshes)) = choose_main_policy(&ranked) {
+        return merge_combining_policies(&main, meshes, policies, namespace, labels);
     }
     let mut reasons: Vec<(String, String)> = readable()
         .filter_map(|policy| Some((policy.name_any(), mismatch_reason(&policy.spec.pod_selector, labels)?)))
         .collect();
     reasons.sort();
     PolicySelection::NoMatch { reasons }
+}
+
+/// Returns the main policy among the `ranked` ones, and the mesh-only policies that join it without `combine`.
+fn choose_main_policy(
+    ranked: &[&Arc<SidecarPolicy>],
+) -> Option<(Arc<SidecarPolicy>, Vec<Arc<SidecarPolicy>>)> {
+    let (&winner, others) = ranked.split_first()?;
+    let mut meshes = Vec::new();
+    if is_mesh_only(winner) {
+        for &other in others.iter().filter(|other| !other.spec.combine && can_join(winner, other)) {
+            if !is_mesh_only(other) {
+                meshes.push(Arc::clone(winner));
+                return Some((Arc::clone(other), meshes));
+            }
+            meshes.push(Arc::clone(other));
+        }
+    }
+    Some((Arc::clone(winner), meshes))
+}
+
+/// Returns `true` if the policy configures nothing but `mesh` and `capture`.
+pub(crate) fn is_mesh_only(policy: &SidecarPolicy) -> bool {
+    let spec = &policy.spec;
+    spec.mesh.is_some()
+        && spec.listeners().next().is_none()
+        && spec.kv.is_none()
+        && spec.files.is_none()
+        && spec.aws_credentials.is_none()
+        && spec.injection == Injection::default()
+        && !is_unreadable(policy)
+}
+
+/// Returns `false` if `hidden` would take the pod out of the mesh, or if a higher priority makes `mesh` a
+/// deliberate exception from the mesh of `hidden`.
+fn can_join(mesh: &SidecarPolicy, hidden: &SidecarPolicy) -> bool {
+    let is_exception = hidden.spec.mesh.is_some()
+        && is_cluster_scoped(mesh) == is_cluster_scoped(hidden)
+        && mesh.spec.priority > hidden.spec.priority;
+    !is_exception && hidden.spec.injection.mode != InjectionMode::Container
 }
 
 /// Returns `true` if both lists hold the same policies with the same selectors and precedence.
@@ -97,6 +139,7 @@ pub fn selects_identically(one: &SidecarPolicy, other: &SidecarPolicy) -> bool {
     (&spec.pod_selector, spec.priority, spec.combine, is_unreadable(one))
         == (&other_spec.pod_selector, other_spec.priority, other_spec.combine, is_unreadable(other))
         && spec.mesh.is_some() == other_spec.mesh.is_some()
+        && (is_mesh_only(one), spec.injection.mode) == (is_mesh_only(other), other_spec.injection.mode)
         && identity(one) == identity(other)
 }
 
@@ -163,10 +206,11 @@ fn is_addition(policy: &SidecarPolicy, namespace: &str, labels: &BTreeMap<String
         && is_visible(policy, namespace)
 }
 
-/// Merges all matching policies that set `combine` into `main`. Fails if this release cannot parse one of
-/// them.
+/// Merges `meshes` and all matching policies that set `combine` into `main`. Fails if this release cannot
+/// parse one of them.
 fn merge_combining_policies(
     main: &Arc<SidecarPolicy>,
+    meshes: Vec<Arc<SidecarPolicy>>,
     policies: &[Arc<SidecarPolicy>],
     namespace: &str,
     labels: &BTreeMap<String, String>,
@@ -177,10 +221,12 @@ fn merge_combining_policies(
         return PolicySelection::Unreadable { name: unreadable.name_any() };
     }
     let mut additions = matching_combining_policies(&main.name_any(), policies, namespace, labels);
+    remove_excess_policies(&mut additions);
+    additions.extend(meshes);
     if additions.is_empty() {
         return PolicySelection::Selected(Arc::clone(main));
     }
-    remove_excess_policies(&mut additions);
+    additions.sort_by_cached_key(|policy| precedence_key(policy));
     PolicySelection::Selected(Arc::new(combine(main, &additions).policy))
 }
 
@@ -203,7 +249,7 @@ fn matching_combining_policies(
 
 /// Returns the names of the matching policies with `combine` set that are ignored because they exceed
 /// [`MAX_POLICIES_MERGED_INTO_MAIN`].
-pub(super) fn excess_combining_policies(
+fn excess_combining_policies(
     policies: &[Arc<SidecarPolicy>],
     selected: &str,
     namespace: &str,
@@ -238,6 +284,8 @@ pub struct CombinedPolicySources {
     pub deleted_policies: Vec<String>,
     /// Names of the listeners added to the main policy, by contributing policy.
     pub added_listeners: BTreeMap<String, Vec<String>>,
+    /// The added policy that provides each other setting, such as `kv`.
+    pub setting_owners: BTreeMap<String, String>,
 }
 
 /// Merges the policies listed in `name` that still exist, and also returns the names of the deleted ones.
@@ -286,8 +334,10 @@ pub(super) fn policy_for_config_map(
     if let Some(name) = names().find(|name| names::policy_object_name(name) == config_map) {
         return Some(name);
     }
-    let mut additions: Vec<_> =
-        readable_policies(policies, namespace).filter(|policy| policy.spec.combine).cloned().collect();
+    let mut additions: Vec<_> = readable_policies(policies, namespace)
+        .filter(|policy| policy.spec.combine || is_mesh_only(policy))
+        .cloned()
+        .collect();
     additions.sort_by_cached_key(|policy| precedence_key(policy));
     remove_excess_policies(&mut additions);
     additions.truncate(MAX_SEARCHED_POLICIES);
@@ -323,25 +373,43 @@ fn find_main_and_merged_policies(
     Some((find(names::first_policy_name(name))?, additions))
 }
 
-/// Returns the second-highest-ranked policy that selects the pod, after `selected`. Returns `None` if the pod
-/// names its policy in an annotation.
-pub(super) fn runner_up_policy(
+/// Describes the policies and settings that select a pod, but that it does not get with `selected`.
+pub(crate) fn selection_warnings(
     policies: &[Arc<SidecarPolicy>],
     selected: &SidecarPolicy,
+    namespace: &str,
     labels: &BTreeMap<String, String>,
     annotations: &BTreeMap<String, String>,
-) -> Option<String> {
-    if annotations.contains_key(annotations::POLICY) {
-        return None;
-    }
-    let selected_name = selected.name_any();
-    let competing_policies = policies.iter().filter(|policy| {
+) -> Vec<String> {
+    let name = selected.name_any();
+    let ignored = policies.iter().filter(|policy| {
         !policy.spec.combine
             && selector_matches(&policy.spec.pod_selector, labels)
-            && policy.metadata.namespace == selected.metadata.namespace
-            && policy.metadata.name.as_deref() != Some(names::first_policy_name(&selected_name))
+            && is_visible(policy, namespace)
+            && !names::is_part_of_combined_policy(&policy.name_any(), &name)
     });
-    competing_policies.min_by_key(|policy| precedence_key(policy)).map(|policy| policy.name_any())
+    let (meshes, mut others): (Vec<_>, Vec<_>) = ignored.partition(|policy| policy.spec.mesh.is_some());
+    others.retain(|policy| {
+        policy.metadata.namespace == selected.metadata.namespace
+            && !annotations.contains_key(annotations::POLICY)
+    });
+    let first = |policies: Vec<&Arc<SidecarPolicy>>| {
+        policies.into_iter().min_by_key(|policy| precedence_key(policy)).map(|policy| policy.name_any())
+    };
+    let mut warnings = Vec::new();
+    warnings.extend(first(meshes).map(|mesh| {
+        format!("using policy {name}; the pod leaves the mesh of policy {mesh}: set `combine: true` in it")
+    }));
+    warnings.extend(first(others).map(|other| {
+        format!("using policy {name}; policy {other} also selects the pod but is ignored: set `combine: true` in it")
+    }));
+    for PolicyConflict { policy, setting, reason, .. } in policy_conflicts(policies, namespace, &name) {
+        warnings.push(format!("{setting} of policy {policy} is skipped: {reason}"));
+    }
+    for name in excess_combining_policies(policies, &name, namespace, labels) {
+        warnings.push(format!("policy {name} is ignored: the limit of eight combined policies is reached"));
+    }
+    warnings
 }
 
 /// Returns the sort key for precedence, lowest first. Namespaced policies precede cluster-scoped ones. A

@@ -22,7 +22,7 @@ use super::{
     InjectError, InjectSettings, PlatformInfo,
     cache::{self, CacheVolume},
     captured::{self, HostCapturePlan},
-    credentials, files, mesh,
+    credentials, files, kv_group, mesh,
     mesh_plan::MeshPlan,
     overrides::PodOverrides,
     patch::field_ref_env,
@@ -74,6 +74,8 @@ pub(super) struct SidecarTemplate {
     captured_hostnames: Vec<String>,
     /// The capture that the policy's mesh requests, even if a given pod cannot have it.
     mesh_capture: Option<MeshCapture>,
+    /// The added policy that provides the store. A pod needs a label to join its group.
+    added_kv_group: Option<String>,
 }
 
 /// Returns the template hash that the policy currently yields for a pod with these annotations, ignoring any
@@ -273,6 +275,7 @@ impl SidecarTemplate {
             serves_aws_credentials,
             aws_region,
             captured_hostnames: names,
+            added_kv_group: kv_group::added_owner(policy).map(str::to_owned),
             mesh_capture: mesh::desired_capture(&policy.spec)
                 .filter(|_| placement == SidecarPlacement::Native),
         })
@@ -333,6 +336,8 @@ impl SidecarTemplate {
             aws_region: Option<&'a String>,
             #[serde(skip_serializing_if = "Option::is_none")]
             mesh: Option<MeshCapture>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            kv_group: Option<&'a String>,
         }
         let native = self.placement == SidecarPlacement::Native;
         let hashed = HashInput {
@@ -343,6 +348,7 @@ impl SidecarTemplate {
             names: &self.captured_hostnames,
             aws_region: self.aws_region.as_ref(),
             mesh: self.mesh_capture,
+            kv_group: self.added_kv_group.as_ref(),
         };
         let bytes = serde_json::to_vec(&hashed).map_err(|_| InjectError::JsonEncoding)?;
         Ok(hex::encode(&Sha256::digest(bytes)[..8]))

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{
     DEFAULT_CONTAINER_ANNOTATION, PatchOperation, captured, credentials,
+    kv_group::ADDED_GROUP_LABEL,
     mesh::probes,
     overrides::WEBHOOK_ANNOTATIONS,
     patch,
@@ -110,14 +111,14 @@ pub fn injected_paths(pod: &Value) -> Vec<String> {
     let annotations =
         annotations.filter(|key| WEBHOOK_ANNOTATIONS.contains(&key.as_str()) || is_default(key));
     paths.extend(annotations.map(|key| format!("/metadata/annotations/{}", json_pointer::escape(key))));
-    match pod.metadata_map("labels") {
-        Some(map) if map.contains_key(labels::MAIN_POLICY_NAME) && map.len() == 1 => {
-            paths.push("/metadata/labels".to_owned())
-        }
-        Some(map) if map.contains_key(labels::MAIN_POLICY_NAME) => {
-            paths.push(format!("/metadata/labels/{}", json_pointer::escape(labels::MAIN_POLICY_NAME)));
-        }
-        _ => {}
+    let is_injected_label =
+        |key: &&String| [labels::MAIN_POLICY_NAME, ADDED_GROUP_LABEL].contains(&key.as_str());
+    let keys = pod.metadata_map("labels").into_iter().flat_map(|map| map.keys());
+    let (injected, own): (Vec<_>, Vec<_>) = keys.partition(is_injected_label);
+    if own.is_empty() && !injected.is_empty() {
+        paths.push("/metadata/labels".to_owned());
+    } else {
+        paths.extend(injected.iter().map(|key| format!("/metadata/labels/{}", json_pointer::escape(key))));
     }
     paths
 }

@@ -50,7 +50,7 @@ impl RelayClient {
         }
         let namespace = &self.policy.namespace;
         let WatchTarget { kind, key: target } = selection;
-        let mut policies = index.kv_group_policies(&self.policy).into_iter();
+        let mut policies = index.policies_based_on(&self.policy).into_iter();
         match kind {
             RelayedKind::ConfigMap => {
                 target.namespace == *namespace

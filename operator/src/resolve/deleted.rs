@@ -17,7 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     index::{MeshBlock, applied_mesh_blocks, config_versions},
-    inject::select::CombinedPolicySources,
+    inject::{
+        combine_settings::{AWS_CREDENTIALS_SETTING, FILES_SETTING, KV_SETTING, WATCH_OWN_POD_SETTING},
+        select::CombinedPolicySources,
+    },
 };
 
 /// Records which policy each listener came from, when several policies are merged into one configuration.
@@ -27,7 +30,10 @@ pub(crate) struct ConfigProvenance {
     /// The names of the listeners that each merged policy added, keyed by policy name. All other listeners
     /// belong to the main policy.
     pub(crate) added: BTreeMap<String, Vec<String>>,
-    /// Whether the main policy makes sidecars watch their own pod, which requires an RBAC permission.
+    /// The added policy that provides each other setting. The main policy provides the rest.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) settings: BTreeMap<String, String>,
+    /// Whether a policy makes sidecars watch their own pod, which requires an RBAC permission.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) watch_own_pod: bool,
 }
@@ -82,7 +88,11 @@ pub(crate) fn retain_deleted_policies(
     last_applied: Option<&LastAppliedConfig>,
 ) -> ConfigProvenance {
     let watch_own_pod = policy.spec.injection.watch_own_pod;
-    let mut provenance = ConfigProvenance { added: parts.added_listeners.clone(), watch_own_pod };
+    let mut provenance = ConfigProvenance {
+        added: parts.added_listeners.clone(),
+        settings: parts.setting_owners.clone(),
+        watch_own_pod,
+    };
     let (Some(first), Some(last_applied)) = (parts.deleted_policies.first(), last_applied) else {
         return provenance;
     };
@@ -97,10 +107,12 @@ pub(crate) fn retain_deleted_policies(
         |listener: &str| parts.deleted_policies.iter().any(|deleted| deleted == previous_owner(listener));
     let mut remainder = last_applied.config.filter_listeners(|listener| is_deleted(listener.name));
     let is_main_deleted = parts.deleted_policies.iter().any(|deleted| deleted == main);
+    retain_settings(config, &mut provenance, main, &parts.deleted_policies, last_applied);
     if is_main_deleted {
-        provenance.watch_own_pod =
-            last_applied.provenance.as_ref().is_some_and(|provenance| provenance.watch_own_pod);
         mem::swap(config, &mut remainder);
+        config.kv = remainder.kv.take();
+        config.files = remainder.files.take();
+        config.aws_credentials = remainder.aws_credentials.take();
         // The directory must follow the cluster, because the IP of a deleted Service can be reused.
         config.mesh = remainder.mesh.take();
     }
@@ -119,6 +131,40 @@ pub(crate) fn retain_deleted_policies(
         }
     }
     provenance
+}
+
+/// Restores the settings other than listeners that `deleted` policies provided, unless the main policy now has
+/// its own.
+fn retain_settings(
+    config: &mut SidecarConfig,
+    provenance: &mut ConfigProvenance,
+    main: &str,
+    deleted: &[String],
+    last_applied: &LastAppliedConfig,
+) {
+    let previous = last_applied.provenance.clone().unwrap_or_default();
+    let owners = &mut provenance.settings;
+    let mut retain = |setting: &str, was_set: bool, is_set: bool| {
+        let owner = previous.settings.get(setting).map_or(main, String::as_str);
+        let is_set_by_main = is_set && !owners.contains_key(setting);
+        let is_retained = was_set && !is_set_by_main && deleted.iter().any(|name| name == owner);
+        if is_retained {
+            owners.insert(setting.to_owned(), owner.to_owned());
+        }
+        is_retained
+    };
+    let applied = &last_applied.config;
+    if retain(KV_SETTING, applied.kv.is_some(), config.kv.is_some()) {
+        config.kv.clone_from(&applied.kv);
+    }
+    if retain(FILES_SETTING, applied.files.is_some(), config.files.is_some()) {
+        config.files.clone_from(&applied.files);
+    }
+    if retain(AWS_CREDENTIALS_SETTING, applied.aws_credentials.is_some(), config.aws_credentials.is_some()) {
+        config.aws_credentials.clone_from(&applied.aws_credentials);
+    }
+    provenance.watch_own_pod |=
+        retain(WATCH_OWN_POD_SETTING, previous.watch_own_pod, provenance.watch_own_pod);
 }
 
 /// Returns the policy that a listener came from.
@@ -173,6 +219,7 @@ mod tests {
         let parts = CombinedPolicySources {
             deleted_policies: deleted,
             added_listeners: serde_json::from_value(added).unwrap(),
+            ..CombinedPolicySources::default()
         };
         let provenance = retain_deleted_policies(&mut config, &policy, &parts, Some(last_applied));
         (config.listeners().map(|listener| (listener.name.to_owned(), listener.port)).collect(), provenance)

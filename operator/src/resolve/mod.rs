@@ -21,7 +21,7 @@ use crds::{
         UdpListener, UnresolvedBackend, WeightedSource,
     },
     listener::ListenerView,
-    names::{self, KV_PEERS_PORT, KV_PEERS_PORT_NAME, annotations, kv_service_name},
+    names::{self, KV_PEERS_PORT, KV_PEERS_PORT_NAME, annotations},
     policy::{
         BackendReference, CapturedName, CapturedNames, HttpListenerSpec, KvSpec, ServicePort,
         ServiceReference, SidecarPolicy, SidecarPolicySpec, TcpListenerSpec, UdpListenerSpec,
@@ -34,6 +34,7 @@ use crate::{
     index::{EffectiveMesh, Index, ObjectKey, ParentRef, ServiceInfo, ServicePortInfo},
     inject::{
         captured::names::{is_captured_service_alias, service_fqdn},
+        kv_group,
         services::{ServiceInfoSource, TargetPorts},
     },
     listeners::ListenerConverter,
@@ -93,17 +94,19 @@ pub(crate) fn resolve(
     let udp = spec.udp.iter().filter_map(|listener| resolver.resolve_udp(listener, &mut routes)).collect();
     let mesh = index.effective_mesh(key, &policy.spec);
     let directory = mesh.as_ref().map(|mesh| resolver.resolve_mesh(mesh, &mut routes));
-    let uid = policy.metadata.uid.as_deref();
-    // The key-value group is named after the main policy, regardless of which other policies are merged into
-    // it.
-    let main = ObjectKey::new(&key.namespace, names::first_policy_name(&key.name));
-    let kv = policy.spec.kv.as_ref().map(|store| resolver.resolve_kv(&main, uid, store));
+    let main = names::first_policy_name(&key.name);
+    let kv_owner = ObjectKey::new(&key.namespace, kv_group::added_owner(policy).unwrap_or(main));
+    let kv = policy
+        .spec
+        .kv
+        .as_ref()
+        .map(|store| resolver.resolve_kv(&kv_owner, kv_group::owner_uid(policy), store));
     let credentials = policy.spec.aws_credentials.as_ref();
     let aws_credentials = credentials.map(|spec| resolver.converter.convert_aws_credentials(spec));
     let config = SidecarConfig {
         policy: Some(PolicyReference {
             namespace: key.namespace.clone(),
-            name: main.name,
+            name: main.to_owned(),
             generation: policy.metadata.generation.unwrap_or_default(),
         }),
         drain_timeout: policy.spec.injection.drain_timeout,
@@ -261,24 +264,28 @@ impl<'a> PolicyResolver<'a> {
         }
     }
 
-    /// Configures peer discovery through the headless Service that the controller creates. IPv4 is assumed
-    /// until that Service exists, because the API server picks its IP family.
+    /// Configures peer discovery through the headless Services that the controller creates. IPv4 is assumed
+    /// until they exist, because the API server picks their IP family.
     fn resolve_kv_peers(&mut self, policy: &ObjectKey) -> KvPeers {
-        let service = ObjectKey::new(&policy.namespace, kv_service_name(&policy.name));
+        let [own, added] = kv_group::service_names(&policy.name);
+        let service = ObjectKey::new(&policy.namespace, &own);
+        let services = [own].into_iter().chain(self.index.is_addition(policy).then_some(added));
         let ipv6 = self.index.services.get(&service).is_some_and(|service| service.is_ipv6_primary);
         self.endpoint_slice_namespaces.insert(policy.namespace.clone());
-        let source = BackendSource::Service(ServiceBackend {
-            namespace: service.namespace,
-            name: service.name,
-            port_name: KV_PEERS_PORT_NAME.to_owned(),
-            family: if ipv6 { AddressFamily::IPv6 } else { AddressFamily::IPv4 },
-            transport: Transport::Tcp,
-            ..ServiceBackend::default()
-        });
+        let to_source = |name| {
+            BackendSource::Service(ServiceBackend {
+                namespace: policy.namespace.clone(),
+                name,
+                port_name: KV_PEERS_PORT_NAME.to_owned(),
+                family: if ipv6 { AddressFamily::IPv6 } else { AddressFamily::IPv4 },
+                transport: Transport::Tcp,
+                ..ServiceBackend::default()
+            })
+        };
         KvPeers {
             address: None,
             port: KV_PEERS_PORT,
-            backends: vec![source.into()],
+            backends: services.map(|name| to_source(name).into()).collect(),
             identity: Some(KvIdentity::default()),
             certificate: None,
             shared_key_file: None,

@@ -336,3 +336,43 @@ async fn cluster_policy_reports_account_unused_in_all_namespaces() -> Result<()>
     policies.delete(name, &Default::default()).await?;
     Ok(())
 }
+
+#[tokio::test]
+async fn policy_that_loses_pods_names_fix() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    fixture.edit("mesh", json!({"combine": false, "priority": -1}))?;
+    let message = fixture.wait_for("mesh", "Conflicted", ("True", "Shadowed")).await?;
+    assert!(
+        message.contains("/db gets policy team instead and leaves this mesh. Set `combine: true`"),
+        "{message}"
+    );
+    fixture.edit("mesh", json!({"priority": 1, "kv": {}}))?;
+    fixture.wait_for("team", "Conflicted", ("True", "Shadowed")).await?;
+
+    fixture.edit("mesh", json!({"kv": null}))?;
+    for name in ["team", "mesh"] {
+        let has_no_conflict = |policy: &SidecarPolicy| find_condition(policy, "Conflicted").is_none();
+        wait_for_object(&fixture.client, &fixture.ns, name, "both policies apply", has_no_conflict).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn added_store_and_files_outlive_either_policy() -> Result<()> {
+    for (deleted, remaining) in [("team", "mesh"), ("mesh", "team")] {
+        let fixture = Fixture::new().await?;
+        fixture.edit(
+            "mesh",
+            json!({"kv": {}, "files": {"mountPath": "/c", "items": [{"path": "a", "key": "/a"}]}}),
+        )?;
+        fixture.admit("mesh", "ops")?;
+        fixture.wait_for_callers(COMBINED, &["ops"]).await?;
+        delete::<SidecarPolicy>(&fixture.client, &fixture.ns, deleted).await?;
+        fixture.admit(remaining, "job")?;
+        let config: SidecarConfig =
+            serde_yaml::from_str(&fixture.wait_for_callers(COMBINED, &["job"]).await?)?;
+        assert_eq!(config.kv.map(|store| store.group), Some(format!("{}/mesh", fixture.ns)), "{deleted}");
+        assert!(config.files.is_some(), "{deleted}");
+    }
+    Ok(())
+}

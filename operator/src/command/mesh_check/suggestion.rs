@@ -21,7 +21,7 @@ use super::pods::{CheckedPod, Labels, Manifests, describe_bypasses, list_pods};
 use crate::{
     command::{error::ClusterError, output::Printable, policies::LoadedPolicyFiles},
     index::KubePolicySource,
-    inject::select::selector_matches,
+    inject::select::{is_mesh_only, selector_matches},
     webhook::{PolicyList, PolicySource},
 };
 
@@ -106,29 +106,41 @@ impl NetworkPolicySuggestion {
         let mut suggestion = Self { api_version: "v1", kind: "List", items: Vec::new(), warnings };
         for policy in policies {
             if let Some(mesh) = &policy.spec.mesh {
-                suggestion.add(namespace, policy, mesh, pods);
+                suggestion.add(namespace, policy, mesh, policies, pods);
             }
         }
         suggestion
     }
 
-    fn add(&mut self, namespace: &str, policy: &SidecarPolicy, mesh: &MeshSpec, pods: &[CheckedPod]) {
-        let spec = &policy.spec;
+    fn add(
+        &mut self,
+        namespace: &str,
+        policy: &SidecarPolicy,
+        mesh: &MeshSpec,
+        policies: &[SidecarPolicy],
+        pods: &[CheckedPod],
+    ) {
+        let own_name = policy.name_any();
+        let combinations = pods.iter().filter_map(|pod| pod.policy.as_deref());
+        let combinations = combinations.filter(|name| names::is_part_of_combined_policy(&own_name, name));
+        let partners: BTreeSet<&str> = combinations.flat_map(names::split_combined_policy_name).collect();
+        let others = policies.iter().filter(|other| partners.contains(other.name_any().as_str()));
+        let has_store = others.chain([policy]).any(|policy| policy.spec.kv.is_some());
         let name = format!("{}-mesh", names::policy_object_name(&policy.name_any()));
-        let selector = injected_pod_selector(policy);
-        let listeners = spec.listeners().filter(|listener| {
+        let selector = injected_pod_selector(policy, &partners);
+        let listeners = policy.spec.listeners().filter(|listener| {
             !listener.is_captured
                 && !listener.is_udp()
                 && listener.address.ip().is_some_and(|ip| !ip.is_loopback())
         });
         let mut ports = BTreeSet::from([ADMIN_PORT, MESH_TUNNEL_PORT]);
-        ports.extend(listeners.map(|listener| listener.port).chain(spec.kv.as_ref().map(|_| KV_PEERS_PORT)));
+        ports.extend(listeners.map(|listener| listener.port).chain(has_store.then_some(KV_PEERS_PORT)));
         // No account has an empty name, so these are the ports that all accounts open.
         ports.extend(mesh.access.open_ports(""));
         let rules = tcp_ports(ports.iter().copied()).chain([json!({"protocol": "UDP"})]);
         self.items.push(network_policy(namespace, &name, &selector, rules));
 
-        let selected = pods.iter().filter(|pod| selector_matches(&spec.pod_selector, &pod.labels));
+        let selected = pods.iter().filter(|pod| selector_matches(&policy.spec.pod_selector, &pod.labels));
         let accounts: BTreeSet<&String> = mesh.access.open.iter().flat_map(|rule| &rule.to).collect();
         for account in accounts {
             let mut extra = mesh.access.open_ports(account);
@@ -164,13 +176,20 @@ impl NetworkPolicySuggestion {
     }
 }
 
-/// Selects the pods that have the policy's sidecar. Pods without one cannot use the tunnel.
-fn injected_pod_selector(policy: &SidecarPolicy) -> LabelSelector {
+/// Selects the pods that have the policy's sidecar. Pods without one cannot use the tunnel. `partners` are the
+/// policies of the combinations that include it.
+fn injected_pod_selector(policy: &SidecarPolicy, partners: &BTreeSet<&str>) -> LabelSelector {
     let mut selector = policy.spec.pod_selector.clone();
     let key = labels::MAIN_POLICY_NAME.to_owned();
     if policy.spec.combine {
         let exists = LabelSelectorRequirement { key, operator: "Exists".to_owned(), values: None };
         selector.match_expressions.get_or_insert_default().push(exists);
+        return selector;
+    }
+    if is_mesh_only(policy) && !partners.is_empty() {
+        let values = Some(partners.iter().map(|name| names::policy_label(name)).collect());
+        let any_of = LabelSelectorRequirement { key, operator: "In".to_owned(), values };
+        selector.match_expressions.get_or_insert_default().push(any_of);
         return selector;
     }
     let label = Labels::from([(key, names::policy_label(&policy.name_any()))]);

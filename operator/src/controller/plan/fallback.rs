@@ -10,7 +10,6 @@ use crds::{
     policy::{SidecarPolicy, SidecarPolicySpec},
 };
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::ResourceExt;
 use serde_yaml::{Mapping, Value};
 
 use super::{MAX_CONFIG_BYTES, PlanContext, append_rbac_objects, local_rules, plan};
@@ -71,8 +70,8 @@ pub(in crate::controller) fn plan_valid_policies(
 ) -> Option<FallbackPlan> {
     let sources = info.combined_sources.as_ref()?;
     let is_valid = |policy: &SidecarPolicy| {
-        let is_out_of_bounds = policy.name_any() == names::first_policy_name(&info.key.name)
-            && matches!(check_bounds(policy, &context.settings), Err(InjectError::OutOfBounds { .. }));
+        let is_out_of_bounds =
+            matches!(check_bounds(policy, &context.settings), Err(InjectError::OutOfBounds { .. }));
         !is_out_of_bounds && policy_errors(policy).is_empty()
     };
     let valid = index.combine_policies_where(&info.key, is_valid)?;

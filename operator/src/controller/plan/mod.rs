@@ -4,6 +4,7 @@
 //! The pods of a policy that is not accepted keep the last valid configuration, apart from the [`fallback`].
 
 pub(super) mod fallback;
+mod shadowed;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ use super::{
 use crate::{
     identity,
     index::{EffectiveMesh, Index, ObjectKey, OwnedKind, PolicyInfo},
-    inject::{InjectError, InjectSettings, combine::PolicyConflict, select, validate::check_bounds},
+    inject::{InjectError, InjectSettings, combine_settings::PolicyConflict, select, validate::check_bounds},
     resolve::{
         ResolvedPolicy,
         deleted::{self, LastAppliedConfig},
@@ -191,16 +192,18 @@ fn plan_parsed_policy(
         programmed = mesh::include_combined_sidecars(programmed, &info.key, mesh, index);
     }
     // A key-value Service is created only for a single policy. A combination of merged policies uses the
-    // Service of its main policy.
+    // Services of the policy that sets `kv`.
     let kv_service =
         policy.spec.kv.as_ref().filter(|_| !is_combined).map(|_| DesiredObject::kv_service(&info.key));
+    let added_kv_service = (kv_service.is_some() && index.is_addition(&info.key))
+        .then(|| DesiredObject::added_kv_service(&info.key));
     let watch_own_pod = provenance
         .as_ref()
         .map_or(policy.spec.injection.watch_own_pod, |provenance| provenance.watch_own_pod);
     let object_key = ObjectKey::new(&info.key.namespace, names::policy_object_name(&info.key.name));
     let config_map = DesiredObject::config_map(&object_key, &info.key, versions, provenance.as_ref())
         .with_mesh_selection(resolution.mesh.as_ref().map(EffectiveMesh::selection));
-    let base_objects = std::iter::once(config_map).chain(kv_service).collect();
+    let base_objects = std::iter::once(config_map).chain(kv_service).chain(added_kv_service).collect();
     let apply = append_rbac_objects(
         &info.key,
         base_objects,
@@ -213,7 +216,9 @@ fn plan_parsed_policy(
         conflicted: if is_combined {
             None
         } else {
-            conflicted_condition(&info.key, index).or_else(|| bypass_condition(&info.key, index))
+            shadowed::shadowed_condition(&info.key, policy, index)
+                .or_else(|| conflicted_condition(&info.key, index))
+                .or_else(|| bypass_condition(&info.key, index))
         },
         unhealthy: rollout_halted_condition(info.status())
             .or_else(|| unhealthy_condition(sidecars, reports.as_deref())),

@@ -110,13 +110,13 @@ async fn group_name_derives_from_policy() {
     for (pod, group) in [
         ("web", "front.shop.group.sidecar.io"),
         ("of-cluster", "base.shop.cluster-group.sidecar.io"),
-        ("together", "front.shop.group.sidecar.io"),
+        ("together", "front.shop.group.sidecar.io logs.shop.group.sidecar.io"),
         ("dated", "2026.shop.group.sidecar.io"),
     ] {
         let (status, _, chain) = endpoint.post(&format!("Bearer web/{pod}/u-1"), csr(&key)).await;
         assert_eq!(status, StatusCode::OK, "{pod}: {chain}");
         let mut groups = testkit::subject_alt_names(&chain).unwrap();
         groups.retain(|name| name.ends_with("group.sidecar.io"));
-        assert_eq!(groups, [group], "{pod}");
+        assert_eq!(groups.join(" "), group, "{pod}");
     }
 }

@@ -1,6 +1,7 @@
 //! Table-driven, golden and property tests for injection.
 
 mod cache;
+mod combination;
 mod container_settings;
 mod credentials;
 mod edge_cases;

@@ -155,7 +155,10 @@ fn warns_about_runner_up_policy() {
         InjectDecision::Inject { warnings, .. } => warnings,
         other => panic!("{other:?}"),
     };
-    assert_eq!(warnings(&[]), ["using policy data; policy web also selects the pod but is ignored"]);
+    assert_eq!(
+        warnings(&[]),
+        ["using policy data; policy web also selects the pod but is ignored: set `combine: true` in it"]
+    );
     assert!(warnings(&[("sidecar.io/policy", "web")]).is_empty(), "no warning if the pod names its policy");
 }
 

@@ -126,3 +126,17 @@ async fn proposed_cluster_policy_names_missing_accounts() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn proposed_policy_names_pods_that_leave_mesh() -> Result<()> {
+    let workstation = setup().await?;
+    for priority in [0, 1] {
+        let mut store = policy(&json!({"priority": priority, "kv": {}}));
+        store["metadata"]["name"] = json!("store");
+        fs::write(workstation.path("policy.json"), store.to_string())?;
+        let output = workstation.kubectl("sidecar check -n $NS -f policy.json")?;
+        let leaves = output.stdout.contains("the pod leaves the mesh of policy mesh");
+        ensure!(output.succeeded && leaves == (priority == 1), "{output:?}");
+    }
+    Ok(())
+}

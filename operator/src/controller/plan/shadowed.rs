@@ -1,0 +1,57 @@
+//! Reports a policy that selects pods, but loses them to another policy.
+
+use crds::{
+    names::{self, annotations},
+    policy::SidecarPolicy,
+};
+
+use crate::{
+    controller::conditions::{ConditionStatus, ConditionUpdate, pluralize},
+    index::{Index, ObjectKey, PodInfo},
+    inject::select::{is_cluster_scoped, selector_matches},
+};
+
+/// Returns the Conflicted condition if the policy loses pods. Without a mesh, intended exceptions do not count:
+/// a pod that names its policy, a cluster policy that serves as a fallback, and a higher priority for some pods.
+pub(super) fn shadowed_condition(
+    key: &ObjectKey,
+    policy: &SidecarPolicy,
+    index: &Index,
+) -> Option<ConditionUpdate> {
+    let spec = &policy.spec;
+    let has_exceptions = spec.mesh.is_none() && !spec.combine;
+    if has_exceptions && is_cluster_scoped(policy) {
+        return None;
+    }
+    let by_policy = index.pods_by_policy(&key.namespace);
+    let is_own = |winner: &str| names::is_part_of_combined_policy(&key.name, winner);
+    let has_pods = by_policy.matched_policy_names().any(is_own);
+    let has_higher_priority = |winner: &str| {
+        let info = index.policy_as_written(&ObjectKey::new(&key.namespace, winner));
+        info.is_some_and(|info| info.policy.as_ref().is_ok_and(|other| other.spec.priority > spec.priority))
+    };
+    let is_lost = |pod: &PodInfo, winner: &str| {
+        let is_intended =
+            || pod.annotations.contains_key(annotations::POLICY) || has_pods && has_higher_priority(winner);
+        selector_matches(&spec.pod_selector, &pod.labels) && !(has_exceptions && is_intended())
+    };
+    let mut lost = Vec::new();
+    for winner in by_policy.matched_policy_names().filter(|winner| !is_own(winner)) {
+        lost.extend(
+            by_policy.matched_pods(winner).filter(|pod| is_lost(pod, winner)).map(|pod| (&pod.name, winner)),
+        );
+    }
+    let (pod, winner) = lost.iter().min()?;
+    let effect = if spec.mesh.is_some() { " and leaves this mesh" } else { "" };
+    let remedy = match spec.combine {
+        true => "At most eight policies are added to a pod: merge some",
+        false => "Set `combine: true` in this policy",
+    };
+    let message = format!(
+        "the policy is ignored in {} that it selects; pod {}/{pod} gets policy {winner} instead{effect}. {remedy}, \
+         or narrow a podSelector",
+        pluralize(lost.len(), "pod", "pods"),
+        key.namespace
+    );
+    Some(ConditionUpdate::new(ConditionStatus::True, "Shadowed", message))
+}

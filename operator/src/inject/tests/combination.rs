@@ -1,0 +1,92 @@
+//! Tests for the policies and settings that a pod gets if several policies select it.
+
+use serde_json::{Value, json};
+
+use super::{NATIVE, decide, inject_pod, pod, policy};
+use crate::inject::{
+    InjectDecision, combine::combine, kv_group::ADDED_GROUP_LABEL, uninject::without_sidecar,
+};
+
+fn files(path: &str) -> Value {
+    json!({"mountPath": "/config", "items": [{"path": path, "key": "/a"}]})
+}
+
+#[test]
+fn mesh_joins_policy_that_it_would_hide() {
+    let mesh = json!({"mesh": {}});
+    let store = json!({"kv": {}});
+    let named = [("sidecar.io/policy", "b")];
+    for (a, b, annotations, expected, warning) in [
+        (&mesh, &store, &[][..], "b+a", ""),
+        (&mesh, &mesh, &[], "a+b", ""),
+        (&store, &mesh, &[], "a", "leaves the mesh of policy b"),
+        (&mesh, &store, &named, "b", "leaves the mesh of policy a"),
+        (&json!({"mesh": {}, "priority": 1}), &mesh, &[], "a", "leaves the mesh of policy b"),
+        (&json!({"mesh": {}, "kv": {}}), &store, &[], "a", "policy b also selects"),
+        (&mesh, &json!({"injection": {"mode": "Container"}}), &[], "a", "policy b also selects"),
+    ] {
+        let decision = decide(&pod(annotations), &[policy("a", a.clone()), policy("b", b.clone())], NATIVE);
+        let InjectDecision::Inject { policy, warnings, .. } = decision else { panic!("{decision:?}") };
+        assert_eq!(
+            (policy.as_str(), warnings.is_empty()),
+            (expected, warning.is_empty()),
+            "{a} {b}: {warnings:?}"
+        );
+        assert!(warnings.concat().contains(warning), "{warnings:?}");
+    }
+}
+
+#[test]
+fn added_policy_keeps_its_settings() {
+    let added = policy(
+        "added",
+        json!({
+            "combine": true, "capture": "Redirect", "kv": {}, "files": files("a"),
+            "awsCredentials": {"roleArn": "arn:aws:iam::123456789012:role/a"},
+            "injection": {
+                "image": "other:1", "logLevel": "debug", "resources": {"limits": {"memory": "1Gi"}},
+                "imagePullSecrets": [{"name": "a"}], "volumeMounts": [{"name": "a", "mountPath": "/a"}],
+            },
+        }),
+    );
+    let combined = combine(&policy("main", json!({"combine": true})), std::slice::from_ref(&added));
+    assert_eq!((&combined.policy.spec, combined.conflicts), (&added.spec, Vec::new()));
+}
+
+#[test]
+fn conflicting_settings_are_named() {
+    let injection = |fields: Value| json!({"injection": fields});
+    let little_memory = injection(json!({"resources": {"limits": {"memory": "32Mi"}}}));
+    for (main, added, expected) in [
+        (json!({"kv": {}}), json!({"kv": {}, "files": files("a")}), &["kv", "files"][..]),
+        (json!({"files": files("a")}), json!({"files": files("b")}), &["files"]),
+        (json!({"tcp": [{"name": "a", "port": 7070}]}), json!({"kv": {}}), &["kv"]),
+        (little_memory.clone(), json!({"kv": {}}), &["kv"]),
+        (json!({"kv": {}}), little_memory.clone(), &["injection.resources"]),
+        (little_memory.clone(), little_memory, &[]),
+        (json!({"mesh": {}}), injection(json!({"mode": "Container"})), &["injection.mode"]),
+        (
+            json!({}),
+            injection(json!({"image": "a:1", "rollout": {}})),
+            &["injection.image", "injection.rollout"],
+        ),
+    ] {
+        let main = policy("main", main);
+        let combined = combine(&main, &[policy("added", added)]);
+        let skipped: Vec<&str> =
+            combined.conflicts.iter().map(|conflict| conflict.setting.as_str()).collect();
+        assert_eq!((&skipped[..], &combined.policy.spec), (expected, &main.spec));
+    }
+}
+
+#[test]
+fn added_store_labels_pod_reversibly() {
+    let policies = [policy("main", json!({})), policy("store", json!({"combine": true, "kv": {}}))];
+    let injected = inject_pod(&pod(&[]), &policies, NATIVE);
+    assert_eq!(
+        injected["metadata"]["labels"],
+        json!({"sidecar.io/kv-group": "main", ADDED_GROUP_LABEL: "store"})
+    );
+    assert_eq!(inject_pod(&injected, &policies, NATIVE), injected);
+    assert_eq!(without_sidecar(&injected), pod(&[]));
+}
