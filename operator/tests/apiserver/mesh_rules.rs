@@ -9,10 +9,7 @@ use crds::{
     policy::{ClusterSidecarPolicy, SidecarPolicy},
     settings::MeshMode,
 };
-use k8s_openapi::api::{
-    core::v1::{ConfigMap, Service},
-    rbac::v1::RoleBinding,
-};
+use k8s_openapi::api::{core::v1::ConfigMap, rbac::v1::RoleBinding};
 use kube::{Api, Client};
 use operator::{
     controller::{self, PlanContext, Reconciler},
@@ -81,15 +78,6 @@ impl<'a> Fixture<'a> {
             json!({"kv": {}, "files": {"mountPath": "/c", "items": [{"path": "a", "template": template}]}}),
         )?;
         self.wait_for(policy, "Accepted", ("False", "Invalid")).await.map(drop)
-    }
-
-    /// Creates a Service whose entry in the directory takes about 200 bytes for each port.
-    async fn create_large_service(&self, port_count: u16) -> Result<()> {
-        let ports: Vec<Value> =
-            (1..=port_count).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
-        let service =
-            json!({"metadata": {"name": "large"}, "spec": {"selector": {"app": "large"}, "ports": ports}});
-        create::<Service>(&self.client, &self.ns, &serde_json::from_value(service)?).await
     }
 
     async fn wait_for(&self, policy: &str, condition: &str, expected: (&str, &str)) -> Result<String> {
@@ -201,27 +189,6 @@ async fn deleted_platform_policy_keeps_its_restrictions() -> Result<()> {
     .await?;
     fixture.admit("team", "ops")?;
     fixture.wait_for_callers(COMBINED, &["ops"]).await.map(drop)
-}
-
-#[tokio::test]
-async fn oversized_directory_still_revokes() -> Result<()> {
-    let fixture = Fixture::new().await?;
-    fixture.create_large_service(6000).await?;
-    fixture.wait_for("mesh", "Accepted", ("False", "TooLarge")).await?;
-    fixture.admit("mesh", "ops")?;
-    fixture.wait_for_callers(COMBINED, &["ops"]).await.map(drop)
-}
-
-#[tokio::test]
-async fn oversized_team_rules_still_revoke() -> Result<()> {
-    let fixture = Fixture::new().await?;
-    let rule = json!({"to": ["db"], "from": vec![format!("shop/{}", "a".repeat(250)); 64]});
-    fixture.edit("team", json!({"mesh": {"allow": vec![rule; 66]}}))?;
-    fixture.admit("mesh", "ops")?;
-    fixture.wait_for_callers(COMBINED, &["ops"]).await?;
-    let message = fixture.wait_for("mesh", "Programmed", ("False", "Blocked")).await?;
-    assert!(message.contains(COMBINED) && message.contains("too large"), "{message}");
-    Ok(())
 }
 
 #[tokio::test]

@@ -14,7 +14,11 @@ use crate::{
     controller::{
         conditions::{ConditionStatus, ConditionUpdate},
         objects::DesiredObject,
-        plan::{ReconcilePlan, plan},
+        plan::{
+            ReconcilePlan,
+            fallback::{AppliedPart, plan_mesh_only},
+            plan,
+        },
         reports::{self, PolicyReport},
         route_status,
         testing::*,
@@ -226,6 +230,40 @@ fn oversized_directory_is_rejected_with_remedy() {
         "the mesh has 5000 Services",
     );
     assert_condition(conditions.mutual_tls.as_ref(), ConditionStatus::Unknown, "NotAccepted", "");
+}
+
+#[test]
+fn oversized_configuration_still_revokes() {
+    let rule = json!({"to": ["db"], "from": vec![format!("shop/{}", "a".repeat(250)); 64]});
+    for (service_count, rule_count, expected) in
+        [(5000, 0, AppliedPart::AccessRules), (0, 66, AppliedPart::Revocations)]
+    {
+        let index = Index::default();
+        let admit = |caller: &str| {
+            let spec = json!({"combine": true, "mesh": {"allow": [{"to": ["*"], "from": [caller]}]}});
+            add_policy_with_spec(&index, "shop", "mesh", &spec.to_string());
+        };
+        admit("shop/web");
+        add_policy_with_spec(&index, "shop", "team", "{}");
+        add_meshed_pod(&index, "db", "team+mesh", HOSTS_FILE);
+        let mut plan = reconcile_with(&index, "team+mesh", None);
+
+        (0..service_count).for_each(|number| add_web_service(&index, "shop", &format!("service-{number}")));
+        add_policy_with_spec(
+            &index,
+            "shop",
+            "team",
+            &json!({"mesh": {"allow": vec![&rule; rule_count]}}).to_string(),
+        );
+        admit("shop/ops");
+        let info = index.policy(&key("team+mesh")).unwrap();
+        let fallback = plan_mesh_only(&info, &index, &context(), config_map(&plan)).unwrap();
+        assert_eq!(fallback.part, expected);
+        plan.objects_to_apply = fallback.objects;
+        let Mesh { access, services } = directory(&plan);
+        assert_eq!(["web", "ops"].map(|caller| access.allows("shop", caller, "db", 80)), [false, true]);
+        assert!(services.is_empty() && access.allow.len() <= 2);
+    }
 }
 
 #[test]
