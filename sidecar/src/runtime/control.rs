@@ -10,7 +10,7 @@ use sidecar_core::{
         Problem, RuntimeConfig, load, on_new_thread,
         source::{
             ConfigDocument, ConfigOrigin, ConfigUpdate,
-            precedence::{ConfigVersion, ReloadDecision, decide_reload},
+            precedence::{ConfigVersion, FileLag, ReloadDecision, decide_reload},
         },
     },
     discovery::{Discovery, persisted_set_keys},
@@ -62,6 +62,7 @@ pub(super) struct ControlLoop {
     health: Arc<SidecarHealth>,
     /// The active configuration.
     active_config: Option<(ConfigVersion, RuntimeConfig)>,
+    file_lag: FileLag,
     /// Listeners of the active configuration that failed to open or update.
     failed_listeners: Vec<RejectedListener>,
     /// When to retry the failed listeners, and the current backoff.
@@ -128,6 +129,7 @@ impl ControlLoop {
             credentials,
             health,
             active_config: None,
+            file_lag: FileLag::default(),
             config_to_persist: None,
             failed_listeners: Vec::new(),
             listener_retry_time_and_backoff: None,
@@ -245,6 +247,13 @@ impl ControlLoop {
 
     async fn try_apply(&mut self, origin: ConfigOrigin, document: &ConfigDocument) {
         let fingerprint = document.fingerprint();
+        if self.file_lag.record(origin, fingerprint)
+            && let Some((current, _)) = &mut self.active_config
+            && current.origin == ConfigOrigin::Api
+        {
+            // The file has had the active version too, so its next version replaces it.
+            current.origin = ConfigOrigin::File;
+        }
         if let Some((current, _)) = &mut self.active_config
             && current.fingerprint == fingerprint
         {

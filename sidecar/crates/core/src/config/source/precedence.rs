@@ -4,9 +4,14 @@
 //! of the same ConfigMap, so it only matters when the API server is unreachable. The configuration saved by a
 //! previous run is used until either source is readable.
 
+use std::collections::VecDeque;
+
 use crds::config::PolicyReference;
 
 use super::ConfigOrigin;
+
+/// Maximum number of versions that [`FileLag`] remembers.
+const MAX_AWAITED_VERSIONS: usize = 64;
 
 /// The metadata used to order configurations.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +56,36 @@ pub fn decide_reload(current: Option<&ConfigVersion>, new: &ConfigVersion) -> Re
     if is_newer { ReloadDecision::Apply } else { ReloadDecision::Stale }
 }
 
+/// Tracks whether the mounted file has caught up with the API server. After that, a change of the file is newer
+/// even at the same policy generation, as when a combined policy revokes a caller while the watch is broken.
+#[derive(Debug, Default)]
+pub struct FileLag {
+    file_fingerprint: Option<u64>,
+    /// The fingerprints from the API server that the file has not had yet, oldest first.
+    awaited: VecDeque<u64>,
+}
+
+impl FileLag {
+    /// Records a configuration. Returns `true` if it is a file that is ahead of the API server's last version.
+    pub fn record(&mut self, origin: ConfigOrigin, fingerprint: u64) -> bool {
+        let latest = self.awaited.back().copied().or(self.file_fingerprint);
+        if origin == ConfigOrigin::Api && latest != Some(fingerprint) {
+            if self.awaited.len() == MAX_AWAITED_VERSIONS {
+                self.awaited.pop_front();
+            }
+            self.awaited.push_back(fingerprint);
+        }
+        if origin != ConfigOrigin::File || self.file_fingerprint.replace(fingerprint) == Some(fingerprint) {
+            return false;
+        }
+        let is_ahead = self.awaited.is_empty();
+        if let Some(index) = self.awaited.iter().position(|awaited| *awaited == fingerprint) {
+            self.awaited.drain(..=index);
+        }
+        is_ahead
+    }
+}
+
 fn generation(version: &ConfigVersion) -> Option<i64> {
     version.policy.as_ref().map(|policy| policy.generation)
 }
@@ -73,6 +108,24 @@ mod tests {
             generation,
         });
         ConfigVersion { origin, policy, fingerprint }
+    }
+
+    #[test]
+    fn file_is_ahead_only_after_catching_up() {
+        for (history, is_ahead) in [
+            (&[(File, 1), (Api, 1), (File, 2)][..], true),
+            (&[(File, 1), (Api, 2), (Api, 3), (File, 3), (File, 1)], true),
+            (&[(File, 1), (Api, 3), (File, 2)], false),
+            (&[(Api, 2), (File, 1)], false),
+            // A grant that has been revoked again must not return.
+            (&[(File, 1), (Api, 2), (Api, 1), (File, 2)], false),
+            (&[(File, 0), (Api, 1), (Api, 2), (Api, 1), (File, 1), (File, 2)], false),
+        ] {
+            let mut lag = FileLag::default();
+            let last =
+                history.iter().fold(false, |_, (origin, fingerprint)| lag.record(*origin, *fingerprint));
+            assert_eq!(last, is_ahead, "{history:?}");
+        }
     }
 
     #[test]
