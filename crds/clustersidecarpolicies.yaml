@@ -148,7 +148,7 @@ spec:
                 nullable: true
                 type: string
               combine:
-                description: Adds this policy's listeners to selected pods whose sidecar is configured by another policy. On conflict, the other policy's listener wins. If every policy that selects a pod sets `combine`, the first one is the main policy.
+                description: Adds this policy's settings to selected pods whose sidecar is configured by another policy. On conflict, the other policy wins, but meshes are merged. If every policy that selects a pod sets `combine`, the first one is the main policy.
                 type: boolean
               defaults:
                 description: Default values for policies in the selected namespaces. A policy that sets only `defaults` matches no pods.
@@ -794,7 +794,7 @@ spec:
                       nullable: true
                       properties:
                         allow:
-                          description: Authorization rules. Defaults to all authenticated clients.
+                          description: Authorization rules. Defaults to all authenticated clients. See the policy reference.
                           items:
                             allOf:
                             - anyOf:
@@ -817,7 +817,6 @@ spec:
                                       not: {}
                             properties:
                               claims:
-                                description: Claims that must all match. See the policy reference.
                                 items:
                                   properties:
                                     claim:
@@ -842,7 +841,6 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               names:
-                                description: 'Client names to allow: API key or Basic user names, token subjects (`sub`), or certificate common names, DNS names, URIs and email addresses. Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
@@ -3102,6 +3100,15 @@ spec:
                             description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none. See the policy reference.
                             nullable: true
                             properties:
+                              clientEndpoints:
+                                items:
+                                  maxLength: 259
+                                  minLength: 1
+                                  pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                                  type: string
+                                maxItems: 16
+                                type: array
+                                x-kubernetes-list-type: set
                               credentialsSecret:
                                 nullable: true
                                 properties:
@@ -4073,7 +4080,7 @@ spec:
                       properties:
                         mode:
                           not: {}
-                description: Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they capture. Affects only new pods.
+                description: Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only new pods join or leave the mesh, but `allow` applies immediately.
                 nullable: true
                 properties:
                   allow:
@@ -4622,11 +4629,10 @@ spec:
                           minimum: 0.0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server.
+                          description: Logs in to a MySQL or MariaDB server. See the policy reference.
                           nullable: true
                           properties:
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$

@@ -214,9 +214,9 @@ spec:
                 nullable: true
                 type: string
               combine:
-                description: Adds this policy's listeners to selected pods whose sidecar
-                  is configured by another policy. On conflict, the other policy's
-                  listener wins. If every policy that selects a pod sets `combine`,
+                description: Adds this policy's settings to selected pods whose sidecar
+                  is configured by another policy. On conflict, the other policy wins,
+                  but meshes are merged. If every policy that selects a pod sets `combine`,
                   the first one is the main policy.
                 type: boolean
               files:
@@ -3316,6 +3316,17 @@ spec:
                               application needs none.
                             nullable: true
                             properties:
+                              clientEndpoints:
+                                description: Host names that S3 clients use as their
+                                  endpoint.
+                                items:
+                                  maxLength: 259
+                                  minLength: 1
+                                  pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                                  type: string
+                                maxItems: 16
+                                type: array
+                                x-kubernetes-list-type: set
                               credentialsSecret:
                                 description: Secret with the signing credentials in
                                   the keys `accessKey` and `secretKey`. Defaults to
@@ -4464,7 +4475,8 @@ spec:
                 description: Captures every Service of the namespace, balances its
                   calls, and encrypts them with mutual TLS between pods that have
                   a sidecar. Listeners in `http` and `tcp` take precedence for the
-                  ports that they capture. Affects only new pods.
+                  ports that they capture. Only new pods join or leave the mesh, but
+                  `allow` applies immediately.
                 nullable: true
                 properties:
                   allow:
@@ -5091,19 +5103,16 @@ spec:
                           type: integer
                         postgres:
                           description: Checks that a PostgreSQL server accepts sessions,
-                            and optionally its role.
+                            and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             database:
-                              description: Database to connect to. Defaults to the
-                                user name.
                               maxLength: 128
                               minLength: 1
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
-                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
@@ -5120,7 +5129,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: Logs in and requires this role.
                               enum:
                               - Primary
                               - Replica
@@ -5128,7 +5136,6 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -5136,11 +5143,10 @@ spec:
                           type: object
                         redis:
                           description: Checks that a Redis server responds, and optionally
-                            its role.
+                            its role. See the policy reference.
                           nullable: true
                           properties:
                             passwordSecret:
-                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
@@ -5157,7 +5163,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: Requires this role, as reported by ROLE.
                               enum:
                               - Master
                               - Replica
@@ -5165,7 +5170,6 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               minLength: 1
                               nullable: true
@@ -7204,9 +7208,9 @@ spec:
                 nullable: true
                 type: string
               combine:
-                description: Adds this policy's listeners to selected pods whose sidecar
-                  is configured by another policy. On conflict, the other policy's
-                  listener wins. If every policy that selects a pod sets `combine`,
+                description: Adds this policy's settings to selected pods whose sidecar
+                  is configured by another policy. On conflict, the other policy wins,
+                  but meshes are merged. If every policy that selects a pod sets `combine`,
                   the first one is the main policy.
                 type: boolean
               defaults:
@@ -7910,7 +7914,7 @@ spec:
                       properties:
                         allow:
                           description: Authorization rules. Defaults to all authenticated
-                            clients.
+                            clients. See the policy reference.
                           items:
                             allOf:
                             - anyOf:
@@ -7933,8 +7937,6 @@ spec:
                                       not: {}
                             properties:
                               claims:
-                                description: Claims that must all match. See the policy
-                                  reference.
                                 items:
                                   properties:
                                     claim:
@@ -7959,10 +7961,6 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               names:
-                                description: 'Client names to allow: API key or Basic
-                                  user names, token subjects (`sub`), or certificate
-                                  common names, DNS names, URIs and email addresses.
-                                  Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
@@ -10460,6 +10458,15 @@ spec:
                               application needs none. See the policy reference.
                             nullable: true
                             properties:
+                              clientEndpoints:
+                                items:
+                                  maxLength: 259
+                                  minLength: 1
+                                  pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                                  type: string
+                                maxItems: 16
+                                type: array
+                                x-kubernetes-list-type: set
                               credentialsSecret:
                                 nullable: true
                                 properties:
@@ -11583,7 +11590,8 @@ spec:
                 description: Captures every Service of the namespace, balances its
                   calls, and encrypts them with mutual TLS between pods that have
                   a sidecar. Listeners in `http` and `tcp` take precedence for the
-                  ports that they capture. Affects only new pods.
+                  ports that they capture. Only new pods join or leave the mesh, but
+                  `allow` applies immediately.
                 nullable: true
                 properties:
                   allow:
@@ -12200,11 +12208,11 @@ spec:
                           minimum: 0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server.
+                          description: Logs in to a MySQL or MariaDB server. See the
+                            policy reference.
                           nullable: true
                           properties:
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$

@@ -148,7 +148,7 @@ spec:
                 nullable: true
                 type: string
               combine:
-                description: Adds this policy's listeners to selected pods whose sidecar is configured by another policy. On conflict, the other policy's listener wins. If every policy that selects a pod sets `combine`, the first one is the main policy.
+                description: Adds this policy's settings to selected pods whose sidecar is configured by another policy. On conflict, the other policy wins, but meshes are merged. If every policy that selects a pod sets `combine`, the first one is the main policy.
                 type: boolean
               files:
                 description: Configuration files that the sidecar keeps up to date, for applications that only read files.
@@ -2902,6 +2902,16 @@ spec:
                             description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none.
                             nullable: true
                             properties:
+                              clientEndpoints:
+                                description: Host names that S3 clients use as their endpoint.
+                                items:
+                                  maxLength: 259
+                                  minLength: 1
+                                  pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
+                                  type: string
+                                maxItems: 16
+                                type: array
+                                x-kubernetes-list-type: set
                               credentialsSecret:
                                 description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's `awsCredentials` or the pod's cloud identity.
                                 nullable: true
@@ -3884,7 +3894,7 @@ spec:
                       properties:
                         mode:
                           not: {}
-                description: Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they capture. Affects only new pods.
+                description: Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only new pods join or leave the mesh, but `allow` applies immediately.
                 nullable: true
                 properties:
                   allow:
@@ -4436,18 +4446,16 @@ spec:
                           nullable: true
                           type: integer
                         postgres:
-                          description: Checks that a PostgreSQL server accepts sessions, and optionally its role.
+                          description: Checks that a PostgreSQL server accepts sessions, and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             database:
-                              description: Database to connect to. Defaults to the user name.
                               maxLength: 128
                               minLength: 1
                               nullable: true
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                             passwordSecret:
-                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
@@ -4464,7 +4472,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: Logs in and requires this role.
                               enum:
                               - Primary
                               - Replica
@@ -4472,18 +4479,16 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
                               type: string
                           type: object
                         redis:
-                          description: Checks that a Redis server responds, and optionally its role.
+                          description: Checks that a Redis server responds, and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             passwordSecret:
-                              description: Secret with the password.
                               nullable: true
                               properties:
                                 key:
@@ -4500,7 +4505,6 @@ spec:
                               - name
                               type: object
                             role:
-                              description: Requires this role, as reported by ROLE.
                               enum:
                               - Master
                               - Replica
@@ -4508,7 +4512,6 @@ spec:
                               nullable: true
                               type: string
                             user:
-                              description: ACL user name. Defaults to `default`.
                               maxLength: 128
                               minLength: 1
                               nullable: true

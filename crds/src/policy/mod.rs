@@ -203,9 +203,9 @@ pub struct SidecarPolicySpec {
     #[schemars(range(min = -1_000_000, max = 1_000_000))]
     pub priority: i32,
 
-    /// Adds this policy's listeners to selected pods whose sidecar is configured by another policy. On
-    /// conflict, the other policy's listener wins. If every policy that selects a pod sets `combine`, the
-    /// first one is the main policy.
+    /// Adds this policy's settings to selected pods whose sidecar is configured by another policy. On
+    /// conflict, the other policy wins, but meshes are merged. If every policy that selects a pod sets
+    /// `combine`, the first one is the main policy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub combine: bool,
 
@@ -221,7 +221,7 @@ pub struct SidecarPolicySpec {
 
     /// Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between
     /// pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they
-    /// capture. Affects only new pods.
+    /// capture. Only new pods join or leave the mesh, but `allow` applies immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<MeshSpec>,
 

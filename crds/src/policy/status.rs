@@ -19,8 +19,8 @@ pub mod conditions {
     /// No sidecar has a degraded feature, such as a failing cache. The status lists this condition only when
     /// it is not True.
     pub const HEALTHY: &str = "Healthy";
-    /// Some pods lack a listener of this policy, because another policy for the same pods uses its name or
-    /// port. This condition is present only while it is True.
+    /// Some pods lack this policy or one of its settings, because another policy for the same pods takes
+    /// precedence. This condition is present only while it is True.
     pub const CONFLICTED: &str = "Conflicted";
     /// Traffic cannot bypass the policy's TLS and client authentication. The status lists this condition only
     /// as False (a bypass exists) or Unknown (one may exist).
