@@ -177,6 +177,9 @@ pub mod labels {
     /// On every injected pod: the name of its main policy. The key-value store's headless Service selects its
     /// peers by this label.
     pub const MAIN_POLICY_NAME: &str = "sidecar.io/kv-group";
+
+    /// The name of the combined policy that provides the pod's key-value store, unless that is the main policy.
+    pub const ADDED_KV_GROUP: &str = "sidecar.io/added-kv-group";
 }
 
 /// Returns the path of a Secret key relative to the [`SECRETS`](volumes::SECRETS) volume.

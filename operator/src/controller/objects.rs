@@ -70,7 +70,7 @@ impl DesiredObject {
     /// Like [`Self::kv_service`], for the pods of the group whose main policy is another one.
     pub(super) fn added_kv_service(policy: &ObjectKey) -> Self {
         let [_, name] = kv_group::service_names(&policy.name);
-        Self::peer_service(policy, name, kv_group::ADDED_GROUP_LABEL)
+        Self::peer_service(policy, name, labels::ADDED_KV_GROUP)
     }
 
     fn peer_service(policy: &ObjectKey, name: String, label: &str) -> Self {

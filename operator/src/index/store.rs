@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     api_health::ApiServerHealth,
-    inject::{SYSTEM_NAMESPACE, cluster::ClusterInfo, kv_group::ADDED_GROUP_LABEL},
+    inject::{SYSTEM_NAMESPACE, cluster::ClusterInfo},
     sidecars::DesiredConfig,
 };
 
@@ -296,7 +296,7 @@ pub(crate) fn depends_on_policy(pod: &PodInfo, policy: &str) -> bool {
     let is_group = |label: &String| names::policy_from_label(label) == policy;
     pod.injected_policy()
         .is_some_and(|injected| injected == policy || names::first_policy_name(injected) == policy)
-        || pod.labels.get(ADDED_GROUP_LABEL).is_some_and(is_group)
+        || pod.labels.get(labels::ADDED_KV_GROUP).is_some_and(is_group)
 }
 
 #[cfg(test)]

@@ -4,9 +4,6 @@
 use crds::{names, policy::SidecarPolicy};
 use kube::ResourceExt;
 
-/// Pod label with the name of the policy that provides the store, unless that is the main policy.
-pub const ADDED_GROUP_LABEL: &str = "sidecar.io/added-kv-group";
-
 /// Internal annotations of a combined policy. The keys contain spaces, so they cannot collide with real ones.
 const OWNER_NAME_MARKER: &str = "name of the kv policy";
 const OWNER_UID_MARKER: &str = "uid of the kv policy";

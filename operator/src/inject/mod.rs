@@ -516,9 +516,9 @@ fn build_reinjection(
 fn label_patch(pod: &PodView<'_>, policy: &SidecarPolicy) -> Vec<PatchOperation> {
     let main = patch::add_label(pod, labels::MAIN_POLICY_NAME, &policy_label(&policy.name_any()));
     let group = kv_group::added_owner(policy).map(policy_label);
-    let missing = group.filter(|group| pod.labels().get(kv_group::ADDED_GROUP_LABEL) != Some(group));
+    let missing = group.filter(|group| pod.labels().get(labels::ADDED_KV_GROUP) != Some(group));
     let added = missing.map(|group| {
-        let path = format!("/metadata/labels/{}", crds::json_pointer::escape(kv_group::ADDED_GROUP_LABEL));
+        let path = format!("/metadata/labels/{}", crds::json_pointer::escape(labels::ADDED_KV_GROUP));
         patch::add(&path, group.into())
     });
     main.into_iter().chain(added).collect()

@@ -9,7 +9,6 @@ use serde_json::Value;
 
 use super::{
     DEFAULT_CONTAINER_ANNOTATION, PatchOperation, captured, credentials,
-    kv_group::ADDED_GROUP_LABEL,
     mesh::probes,
     overrides::WEBHOOK_ANNOTATIONS,
     patch,
@@ -112,7 +111,7 @@ pub fn injected_paths(pod: &Value) -> Vec<String> {
         annotations.filter(|key| WEBHOOK_ANNOTATIONS.contains(&key.as_str()) || is_default(key));
     paths.extend(annotations.map(|key| format!("/metadata/annotations/{}", json_pointer::escape(key))));
     let is_injected_label =
-        |key: &&String| [labels::MAIN_POLICY_NAME, ADDED_GROUP_LABEL].contains(&key.as_str());
+        |key: &&String| [labels::MAIN_POLICY_NAME, labels::ADDED_KV_GROUP].contains(&key.as_str());
     let keys = pod.metadata_map("labels").into_iter().flat_map(|map| map.keys());
     let (injected, own): (Vec<_>, Vec<_>) = keys.partition(is_injected_label);
     if own.is_empty() && !injected.is_empty() {

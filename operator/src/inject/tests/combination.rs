@@ -3,9 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{NATIVE, decide, inject_pod, pod, policy};
-use crate::inject::{
-    InjectDecision, combine::combine, kv_group::ADDED_GROUP_LABEL, uninject::without_sidecar,
-};
+use crate::inject::{InjectDecision, combine::combine, uninject::without_sidecar};
 
 fn files(path: &str) -> Value {
     json!({"mountPath": "/config", "items": [{"path": path, "key": "/a"}]})
@@ -85,7 +83,7 @@ fn added_store_labels_pod_reversibly() {
     let injected = inject_pod(&pod(&[]), &policies, NATIVE);
     assert_eq!(
         injected["metadata"]["labels"],
-        json!({"sidecar.io/kv-group": "main", ADDED_GROUP_LABEL: "store"})
+        json!({"sidecar.io/kv-group": "main", "sidecar.io/added-kv-group": "store"})
     );
     assert_eq!(inject_pod(&injected, &policies, NATIVE), injected);
     assert_eq!(without_sidecar(&injected), pod(&[]));
