@@ -61,9 +61,9 @@ fn retry_if_hung(planner: AttemptPlanner<'_>, pool: &ConnectionPool, host: &[u8]
         return SlowResponseAction::KeepWaiting;
     }
     let backends = planner.upstream.backends();
-    let NextAttempt::Try(ids) = planner.with_failure(pool, AttemptFailure::Hung).next_attempt() else {
+    if backends.pools.iter().all(|other| other.backend.id == pool.backend.id) {
         return SlowResponseAction::RecheckAfter(RECHECK_INTERVAL);
-    };
+    }
     match pool.liveness(host) {
         None => return SlowResponseAction::RecheckAfter(POLL_INTERVAL),
         Some(Liveness::Responsive | Liveness::Closed) => {
@@ -72,6 +72,9 @@ fn retry_if_hung(planner: AttemptPlanner<'_>, pool: &ConnectionPool, host: &[u8]
         Some(Liveness::Hung) => {}
     }
     // Alternatives that turn out to be hung drop out of the next choice, which may then be another site.
+    let NextAttempt::Try(ids) = planner.with_failure(pool, AttemptFailure::Hung).next_attempt() else {
+        return SlowResponseAction::RecheckAfter(RECHECK_INTERVAL);
+    };
     let alternatives = backends.pools.iter().filter(|other| ids.binary_search(&other.backend.id).is_ok());
     let states: Vec<_> =
         alternatives.take(MAX_PROBED_ALTERNATIVES).map(|other| other.liveness(host)).collect();

@@ -171,7 +171,7 @@ impl<D> SiteAttempts<'_, D> {
     fn keeps_site(&self, failure: AttemptFailure) -> bool {
         match failure {
             AttemptFailure::StaleConnection | AttemptFailure::RetryableStatus => true,
-            AttemptFailure::Unavailable | AttemptFailure::ResponseTimedOut => {
+            AttemptFailure::Unavailable | AttemptFailure::ResponseTimedOut | AttemptFailure::Hung => {
                 self.rules.kind != TrafficKind::Read
             }
             // A site that keeps refusing streams is like one that refuses connections.
@@ -202,8 +202,9 @@ impl<D> SiteAttempts<'_, D> {
 
     /// Returns `true` if there is evidence against a backend that is still in rotation.
     fn is_suspect(&self, backend: &Backend<D>) -> bool {
-        backend.has_recent_connect_failure()
-            || self.has_timeout && (backend.failed_last_check() || backend.is_hung())
+        // A server whose only worker is busy looks hung too, which must not send a write to the standby site.
+        let is_hung = self.rules.kind == TrafficKind::Read && backend.is_hung();
+        backend.has_recent_connect_failure() || self.has_timeout && (backend.failed_last_check() || is_hung)
     }
 
     /// Chooses the allowed backends that have not been tried in this round. Returns `None` if there are none.

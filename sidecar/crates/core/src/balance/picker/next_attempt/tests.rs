@@ -137,7 +137,7 @@ fn request_runs_at_most_once_plus_its_retries() {
 fn write_leaves_site_only_if_no_backend_is_reachable() {
     assert_always(&[TrafficKind::Write], HTTP_FAILURES, |run| {
         run.abandoned_backends().all(|backend| {
-            matches!(backend.failure, Some(ConnectFailed | ConnectTimedOut | Denied | Unprocessed | Hung))
+            matches!(backend.failure, Some(ConnectFailed | ConnectTimedOut | Denied | Unprocessed))
         })
     });
 }
