@@ -11,6 +11,10 @@ use sidecar_core::balance::Backend;
 
 use crate::message::{BadRequest, RequestEdits, RequestHead};
 
+/// Common top-level domains, which are not endpoints by themselves.
+const TOP_LEVEL_DOMAINS: [&str; 10] =
+    ["com", "net", "org", "io", "local", "localdomain", "internal", "lan", "corp", "test"];
+
 /// Replacements for the host and the path of a request.
 #[derive(Debug, Default)]
 pub(crate) struct SignedAddress {
@@ -26,7 +30,10 @@ pub(super) struct S3Endpoints {
     /// The host names of all sites, because a request for one may fail over to another.
     sites: Vec<String>,
     captured: Option<String>,
-    listener: String,
+    /// The captured name and the backends' Services, as `SERVICE.NAMESPACE`.
+    services: Vec<String>,
+    /// The namespace of the Services that can lead to this pod.
+    pod_namespace: Option<String>,
 }
 
 impl SignedAddress {
@@ -63,6 +70,16 @@ impl SignedAddress {
 impl S3Endpoints {
     pub(super) fn new(listener: &HttpListener, settings: &AwsSigv4) -> Self {
         let backends = listener.sites.iter().flat_map(|site| &site.backends);
+        let services = backends.clone().filter_map(|backend| match &backend.source {
+            BackendSource::Service(service) => Some(format!("{}.{}", service.name, service.namespace)),
+            _ => None,
+        });
+        let captured_service = listener
+            .names
+            .captured
+            .as_ref()
+            .and_then(|name| name.split_once(".svc."))
+            .map(|(service, _)| service.to_owned());
         let dns_names = backends.filter_map(|backend| match &backend.source {
             BackendSource::Dns(dns) => Some(dns.host.to_string()),
             _ => None,
@@ -72,7 +89,8 @@ impl S3Endpoints {
             declared: settings.client_endpoints.iter().map(|name| host_name(name)).collect(),
             sites: dns_names.chain(overrides).map(|name| host_name(&name)).collect(),
             captured: listener.names.captured.clone(),
-            listener: listener.name.clone(),
+            services: services.chain(captured_service).collect(),
+            pod_namespace: std::env::var("POD_NAMESPACE").ok(),
         }
     }
 
@@ -125,8 +143,11 @@ impl S3Endpoints {
             _ if self.captured.as_deref() == Some(name) => true,
             // `s3` is too short for a bucket's name.
             ["s3", ..] | [_, _, "svc", ..] | ["host", "docker" | "containers", "internal"] => true,
-            // This is usually SERVICE.NAMESPACE, unless the second label looks like an endpoint by itself.
-            [_, parent] => parent != "localhost" && parent != self.listener && !parent.starts_with("s3"),
+            [_, parent] => {
+                TOP_LEVEL_DOMAINS.contains(&parent)
+                    || self.pod_namespace.as_deref() == Some(parent)
+                    || self.services.iter().any(|service| service == name)
+            }
             _ => false,
         }
     }

@@ -17,9 +17,10 @@ async fn assert_paths(target: &str, mut signing: Value, cases: &[(&str, Option<&
     signing["region"] = json!("eu-west-1");
     signing["accessKeyFile"] = json!(key.path());
     signing["secretKeyFile"] = json!(key.path());
+    let service = json!({"name": "cache", "namespace": "storage", "portName": "http"});
     let config = json!({"sites": [
         {"name": "primary", "backends": [], "host": target, "awsSigv4": signing},
-        {"name": "other", "backends": [], "host": "minio.corp.test:9000"},
+        {"name": "other", "backends": [{"service": service}], "host": "minio.corp.test:9000"},
     ]});
     let sidecar = TestSidecar::with_config(config, vec![TestSite::new("primary", &[backend.address])]);
     sidecar.wait_ready().await;
@@ -43,6 +44,8 @@ async fn bucket_is_kept_or_request_is_rejected() {
         ("[::ffff:127.0.0.1]:9000", UNCHANGED),
         ("localhost", UNCHANGED),
         ("cache.storage", UNCHANGED),
+        ("cache.internal", UNCHANGED),
+        ("lake.cache", None),
         ("cache.storage.svc.cluster.local", UNCHANGED),
         ("s3.corp.test", UNCHANGED),
         ("minio.corp.test", UNCHANGED),
