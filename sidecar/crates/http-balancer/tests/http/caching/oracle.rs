@@ -32,10 +32,10 @@ fn comparable_parts(message: &HttpMessage) -> (u16, Vec<String>, &[u8]) {
     (message.status(), headers, &message.body)
 }
 
-async fn fetch(address: SocketAddr, request: &str) -> HttpMessage {
+async fn fetch(address: SocketAddr, request: &str) -> Result<HttpMessage, String> {
     let mut client = RawClient::connect(address).await;
     client.send(request).await;
-    client.receive().await.unwrap()
+    client.receive().await.map_err(|error| format!("{request}{error:?}"))
 }
 
 /// Two sidecars that share a store, in front of an origin that can be made to misbehave.
@@ -89,8 +89,8 @@ impl Scenario {
                 _ => {}
             }
             let request = self.random_request(path);
-            let expected = fetch(self.cached.origin.address, &request).await;
-            let response = fetch(address, &request).await;
+            let expected = fetch(self.cached.origin.address, &request).await.unwrap();
+            let response = fetch(address, &request).await?;
             if comparable_parts(&response) != comparable_parts(&expected) {
                 return Err(format!("step {step}: {request}{} {:?}", response.start_line, response.headers));
             }
@@ -111,7 +111,7 @@ impl Scenario {
                     + &content
             }
         };
-        fetch(address, &request).await;
+        fetch(address, &request).await.unwrap();
         if let Some(object) = self.cached.origin.state().objects.get_mut(path) {
             object.modified = OLD_MTIME + step as i64;
         }

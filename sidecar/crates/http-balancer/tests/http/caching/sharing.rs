@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde_json::json;
 use testkit::pattern;
-use tokio::sync::Semaphore;
+use tokio::{io::AsyncReadExt, sync::Semaphore};
 
 use super::support::{CacheFixture, format_request};
-use crate::support::{RawClient, wait_until};
+use crate::support::{RawClient, wait_until, with_step_timeout};
 
 const OBJECT_SIZE: usize = 5_000_000;
 
@@ -35,7 +35,11 @@ async fn send_get(cached: &CacheFixture, user: &str, headers: &str) -> RawClient
 async fn shares_body_but_authorizes_each_client() {
     let (cached, mut first, gate, content) = start_paused_download().await;
     // The sidecar learns about the object from the first response.
-    let head = first.receive_head().await;
+    first.receive_head().await;
+    // A range is shared only once the download has reached its start.
+    let mut body = vec![0; OBJECT_SIZE];
+    let (start, rest) = body.split_at_mut(1_100_000);
+    with_step_timeout("the start of the body", first.reader.read_exact(start)).await.unwrap();
     let mut others =
         [send_get(&cached, "bob", "").await, send_get(&cached, "alice", "Range: bytes=1000000-\r\n").await];
     assert_eq!(cached.request("mallory", "/b/k", "").await.status(), 403);
@@ -52,7 +56,8 @@ async fn shares_body_but_authorizes_each_client() {
     let (full_head, part_head) = (full.receive_head().await, part.receive_head().await);
     assert_eq!(part_head.header("content-range"), Some("bytes 1000000-4999999/5000000"));
     gate.add_permits(1);
-    assert!(first.receive_body(head).await.unwrap() == content);
+    with_step_timeout("the rest of the body", first.reader.read_exact(rest)).await.unwrap();
+    assert!(body == content);
     assert!(full.receive_body(full_head).await.unwrap() == content);
     assert!(part.receive_body(part_head).await.unwrap() == content[1_000_000..]);
     assert_eq!(cached.origin.take_statuses(), [0; 0]);
