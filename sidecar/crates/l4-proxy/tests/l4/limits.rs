@@ -116,6 +116,8 @@ async fn backend_down_closes_connection_during_setup() {
     sidecar.update(overrides(closed_address().port()));
     wait_until("the backend is down", || sidecar.metric("sidecar_tcp_backend_down_seconds_total") > 0.0)
         .await;
+    // The metric changes before the workers get the new picker, which no metric shows.
+    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     connection.write_all(b"S").await.unwrap();
     let response = with_step_timeout("the rejection", client.read_u8()).await;
     assert!(!matches!(response, Ok(b'S')), "the client should not be connected to a backend that is down");
