@@ -3,5 +3,5 @@
 
 #![allow(dead_code, reason = "code that is not tested here is unused")]
 
-#[path = "../../crates/net/src/system/mod.rs"]
+#[path = "../../crates/base/src/system/mod.rs"]
 pub mod system;

@@ -5,7 +5,7 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use instant_acme::Key;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::PrivatePkcs8KeyDer;
-use sidecar_net::{
+use sidecar_base::{
     problem::Problem,
     watched_file::{read, sha256_digest},
 };

@@ -14,7 +14,8 @@ use instant_acme::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sidecar_net::{problem::Problem, tls::IssuedCertificate, watched_file};
+use sidecar_base::{problem::Problem, watched_file};
+use sidecar_net::tls::IssuedCertificate;
 
 use super::{account_key::AccountKey, error::AcmeError, storage::AcmeStorage, transport::AcmeTransport};
 

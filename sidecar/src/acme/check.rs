@@ -8,7 +8,8 @@ use rustix::{
     fs::{Access, access},
     io::Errno,
 };
-use sidecar_net::{problem::Problem, tls::TlsClient};
+use sidecar_base::problem::Problem;
+use sidecar_net::tls::TlsClient;
 
 use super::{account_key::AccountKey, authority::read_external_account_key, ca_tls_settings};
 

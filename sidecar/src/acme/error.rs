@@ -4,7 +4,8 @@ use std::{io, time::Duration};
 
 use crds::{config::AcmeChallenge, units::HttpUrl};
 use instant_acme::Problem as AcmeProblem;
-use sidecar_net::{problem::Problem, remote::RemoteError};
+use sidecar_base::problem::Problem;
+use sidecar_net::remote::RemoteError;
 
 /// Maximum number of characters of a CA's error detail to report.
 const MAX_DETAIL_CHARS: usize = 400;

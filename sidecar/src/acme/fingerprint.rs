@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crds::config::Acme;
-use sidecar_net::watched_file::{read_limited, sha256_digest};
+use sidecar_base::watched_file::{read_limited, sha256_digest};
 
 /// Maximum size of a file that settings refer to. A CA bundle is the largest.
 const MAX_FILE_BYTES: u64 = 4 << 20;

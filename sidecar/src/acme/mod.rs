@@ -38,14 +38,16 @@ use order::{CertificateOrder, ChallengeResponders};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use rustls::{client::verify_server_name, pki_types::ServerName, server::ParsedCertificate};
+use sidecar_base::{
+    clock::now,
+    problem::Problem,
+    watched_file::{self, sha256_digest},
+};
 use sidecar_core::config::{RuntimeConfig, ValidatedListener};
 use sidecar_http_balancer::HttpChallenge;
 use sidecar_net::{
-    clock::now,
     dns::DnsResolver,
-    problem::Problem,
     tls::{IssuedCertificate, TlsStore},
-    watched_file::{self, sha256_digest},
 };
 use storage::{AcmeStorage, LockedHostState};
 use tokio::{

@@ -10,10 +10,7 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
 use sidecar_http_balancer::HttpChallenge;
-use sidecar_net::{
-    problem::certificate_error,
-    tls::{AlpnChallenge, IssuedCertificate},
-};
+use sidecar_net::tls::{AlpnChallenge, IssuedCertificate, certificate_error};
 use tokio::time::timeout;
 
 use super::{

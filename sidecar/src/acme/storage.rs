@@ -14,11 +14,11 @@ use crds::{
     units::{DnsName, HttpUrl},
 };
 use serde::{Serialize, de::DeserializeOwned};
-use sidecar_net::{
+use sidecar_base::{
     disk,
-    tls::IssuedCertificate,
     watched_file::{read_limited, sha256_digest},
 };
+use sidecar_net::tls::IssuedCertificate;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{error::AcmeError, history::OrderHistory};

@@ -10,8 +10,8 @@ use http_body_util::{BodyExt, Collected, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
+use sidecar_base::clock::now;
 use sidecar_net::{
-    clock::now,
     dns::DnsResolver,
     remote::{RemoteEndpoint, RemoteError, RequestSpec},
     tls::TlsClient,

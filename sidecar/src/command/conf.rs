@@ -10,7 +10,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use rustix::{fs::Mode, process::umask};
-use sidecar_net::disk::{self, FileAccess, FileStamp};
+use sidecar_base::disk::{self, FileAccess, FileStamp};
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::sleep,

@@ -12,10 +12,8 @@ use crds::{
     policy::{TLS_CERTIFICATE_FIELD, TLS_KEY_FIELD},
 };
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
-use sidecar_net::{
-    disk,
-    tls::{IdentityCertificate, IdentityFiles},
-};
+use sidecar_base::disk;
+use sidecar_net::tls::{IdentityCertificate, IdentityFiles};
 
 use super::{IdentityPaths, issuer::CertificateIssuanceError};
 

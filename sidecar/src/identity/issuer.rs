@@ -8,12 +8,11 @@ use crds::{names::identity::ISSUE_CERTIFICATE_PATH, units::HttpUrl};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::RootCertStore;
+use sidecar_base::{problem::Problem, watched_file};
 use sidecar_net::{
     dns::DnsResolver,
-    problem::Problem,
     remote::{RemoteEndpoint, RemoteError, RequestSpec},
     tls::TlsClient,
-    watched_file,
 };
 
 /// Timeout for a certificate request, including the time that the operator needs to verify the token with the

@@ -20,12 +20,10 @@ use prometheus_client::{
     registry::Registry,
 };
 use schedule::RenewalSchedule;
+use sidecar_base::{clock::now, problem::Problem, watched_file::StableReader};
 use sidecar_net::{
-    clock::now,
     dns::DnsResolver,
-    problem::Problem,
     tls::{IdentityFiles, WorkloadIdentity},
-    watched_file::StableReader,
 };
 use tokio::{
     sync::watch,

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use sidecar_net::{clock::now, tls::IdentityCertificate};
+use sidecar_base::clock::now;
+use sidecar_net::tls::IdentityCertificate;
 use tokio::time::Instant;
 
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);

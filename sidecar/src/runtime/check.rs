@@ -5,6 +5,7 @@ use std::io;
 
 use crds::config::{HttpListener, WeightedSource};
 use prometheus_client::registry::Registry;
+use sidecar_base::problem::ok_or_record;
 use sidecar_core::{
     balance::HealthChecks,
     config::{LineIndex as FileLines, Problem, RuntimeConfig, ValidatedListener},
@@ -12,7 +13,7 @@ use sidecar_core::{
 };
 use sidecar_http_balancer::{CacheRegistry, CredentialStores, HttpChallenge, SharedServices};
 use sidecar_kv_server as kv;
-use sidecar_net::{ListenerEndpoint, problem::ok_or_record, tls::TlsStore};
+use sidecar_net::{ListenerEndpoint, tls::TlsStore};
 use sidecar_s3_cache::{Cache, DiskSettings, credentials};
 use tokio::{runtime::Builder, sync::watch};
 

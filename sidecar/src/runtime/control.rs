@@ -167,7 +167,7 @@ impl ControlLoop {
                     self.retry_listeners().await;
                     // A reload briefly takes many times the size of the configuration.
                     if mem::take(&mut has_reloaded) {
-                        sidecar_net::release_free_memory();
+                        sidecar_base::release_free_memory();
                     }
                 }
                 Some(update) = updates.recv() => {
@@ -268,7 +268,7 @@ impl ControlLoop {
         }
         let loaded = on_new_thread(|| load(&document.bytes, self.admin_address));
         // Long-lived values would otherwise reuse the parser's pages, and keep all of them resident.
-        sidecar_net::release_free_memory();
+        sidecar_base::release_free_memory();
         let loaded = match loaded {
             Ok(loaded) => loaded,
             Err(rejected) => {

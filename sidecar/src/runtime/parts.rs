@@ -8,6 +8,7 @@ use crds::config::{
     UdpListener, WeightedSource,
 };
 use futures::future::join_all;
+use sidecar_base::problem::ok_or_record;
 use sidecar_core::{
     balance::{HealthChecks, SiteInput},
     config::{DEFAULT_ROUTE_NAME as ALL_BACKENDS, KvSocket, MeshEntry, Problem, ValidatedListener},
@@ -19,7 +20,6 @@ use sidecar_http_balancer::{ALPN, Filters};
 use sidecar_l4_proxy as l4;
 use sidecar_net::{
     ListenerEndpoint, postgres,
-    problem::ok_or_record,
     tls::{TlsClient, TlsServer, TlsStartMode, TlsStore},
 };
 use tokio::time::timeout;

@@ -14,7 +14,7 @@ use std::{
 
 use crds::units::{Address, FilePath};
 use serde::{Deserialize, Serialize};
-use sidecar_net::disk::{self, Directory};
+use sidecar_base::disk::{self, Directory};
 
 use crate::balance::Endpoint;
 

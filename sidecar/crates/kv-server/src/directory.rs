@@ -19,7 +19,7 @@ use rustix::{
     fs::{FlockOperation, flock},
     io::Errno,
 };
-use sidecar_net::disk;
+use sidecar_base::disk;
 
 /// File name of the latest snapshot.
 const SNAPSHOT_FILE: &str = "kv.snapshot";

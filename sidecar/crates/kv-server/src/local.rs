@@ -8,7 +8,7 @@ use std::{
 };
 
 use gossip::{Node, NodeSettings, Now};
-use sidecar_net::clock::since_epoch;
+use sidecar_base::clock::since_epoch;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep_until},

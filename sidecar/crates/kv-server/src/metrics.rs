@@ -20,8 +20,8 @@ use prometheus_client::{
     metrics::gauge::ConstGauge,
     registry::Registry,
 };
+use sidecar_base::clock::since_epoch;
 use sidecar_core::telemetry::series::{self, MetricValue};
-use sidecar_net::clock::since_epoch;
 use tokio::time::Instant;
 
 use super::status::KvStatus;

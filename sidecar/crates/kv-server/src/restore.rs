@@ -7,7 +7,7 @@ use std::{
 };
 
 use gossip::{Node, NodeSettings, Now, SkippedEntries, SnapshotError, SnapshotReader};
-use sidecar_net::disk;
+use sidecar_base::disk;
 use tokio::task::spawn_blocking;
 
 use super::directory::SnapshotDir;

@@ -12,13 +12,14 @@ use std::{
 };
 
 use crds::config::{KvStore, WeightedSource};
+use sidecar_base::problem::Problem;
 use sidecar_core::{
     balance::ListenerStatus,
     config::{KvSocket, KvSocketRole},
     discovery::BackendSetReceiver,
     state::StateDir,
 };
-use sidecar_net::{BindError, ListenSocket, Workers, problem::Problem, tls};
+use sidecar_net::{BindError, ListenSocket, Workers, tls};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::spawn_local,

@@ -8,11 +8,9 @@ use crds::{
     names::dns_san_for_policy,
 };
 use sha2::{Digest, Sha256};
+use sidecar_base::problem::Problem;
 use sidecar_core::discovery::BackendSetReceiver;
-use sidecar_net::{
-    problem::Problem,
-    tls::{self, MutualTls, TrustedPeers},
-};
+use sidecar_net::tls::{self, MutualTls, TrustedPeers};
 use tokio::sync::watch;
 
 use super::peers::{PeerTrust, SharedKey};

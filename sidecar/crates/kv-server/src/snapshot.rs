@@ -11,7 +11,7 @@ use std::{
 };
 
 use gossip::{SkippedEntries, SnapshotError, SnapshotOutdated, SnapshotReader};
-use sidecar_net::disk;
+use sidecar_base::disk;
 use tokio::{
     sync::mpsc,
     task::{spawn_blocking, yield_now},

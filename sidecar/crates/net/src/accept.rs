@@ -12,6 +12,7 @@ use std::{
 
 use crds::units::Address;
 use rustix::net::{SocketFlags, accept_with};
+use sidecar_base::system::readiness;
 use tokio::{
     io::{Interest, unix::AsyncFd},
     net::UnixStream,
@@ -25,7 +26,6 @@ use super::{
     AsyncTcpStream, HopChain, Socket, Stream, Worker, Workers, handover::SocketHandle,
     hop_chain::ConnectionSource, tls::TlsServer, workers::ConnectionCountGuard,
 };
-use crate::system::readiness;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);

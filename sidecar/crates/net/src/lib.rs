@@ -1,16 +1,13 @@
-//! Protocol-independent networking for the sidecar: listeners, connections, TLS, DNS, worker threads and file
-//! access. Each accepted connection is assigned to the worker with the fewest connections.
+//! Protocol-independent networking for the sidecar: listeners, connections, TLS, DNS and worker threads.
+//! Each accepted connection is assigned to the worker with the fewest connections.
 
 mod accept;
 mod alpn;
-pub mod backoff;
 pub mod buffer;
 pub mod captured;
-pub mod clock;
 mod connect;
 mod connect_tcp;
 mod deadline_timer;
-pub mod disk;
 pub mod dns;
 mod endpoint;
 mod fd_limit;
@@ -26,22 +23,15 @@ mod local_address;
 pub mod mesh;
 pub mod pipe;
 pub mod postgres;
-pub mod problem;
 pub mod proxy_protocol;
 pub mod remote;
 mod stream;
-mod system;
 mod tcp;
 pub mod tls;
 mod tls_session;
 mod unix;
-pub mod watched_file;
-pub mod weak_map;
 mod workers;
 
-pub use crate::system::datagrams;
-pub use crate::system::memory::release_free_memory;
-pub use crate::system::options;
 pub use accept::{AcceptedConnection, ConnectionPermit, maybe_accept_tls};
 pub use alpn::{NegotiatedProtocol, alpn_protocols, negotiated_protocol};
 pub use connect::{ConnectTarget, connect, probe_half_open};
@@ -55,6 +45,7 @@ pub use keepalive::Keepalive;
 pub use listen::{BoundSocket, bind, bind_ip};
 pub use listen_socket::{BindError, ListenSocket, ListenerPhase, WorkerQueue};
 pub use local_address::{is_local_address, pod_ip, primary_address, wildcard_address};
+pub use sidecar_base::system::{datagrams, options};
 pub use stream::{Socket, Stream, is_missing_close_notify};
 pub use tcp::AsyncTcpStream;
 pub use unix::SocketFile;

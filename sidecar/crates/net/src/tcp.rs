@@ -18,6 +18,7 @@ use rustix::{
     io::Errno,
     net::{RecvFlags, SendFlags, recv, sockopt},
 };
+use sidecar_base::system::readiness;
 use socket2::Socket;
 use tokio::io::{
     AsyncRead, AsyncWrite, Interest, ReadBuf, Ready,
@@ -25,7 +26,6 @@ use tokio::io::{
 };
 
 use super::options;
-use crate::system::readiness;
 
 /// A TCP connection registered with the runtime of its thread.
 pub struct AsyncTcpStream {

@@ -4,7 +4,7 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use sidecar_net::clock::now;
+use sidecar_base::clock::now;
 use tokio::time::{Instant, sleep_until};
 
 use super::{CacheKey, bucket::PutCondition, store::CacheStore};

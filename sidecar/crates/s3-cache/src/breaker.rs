@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sidecar_net::backoff::Backoff;
+use sidecar_base::backoff::Backoff;
 use tokio::{sync::Notify, time::sleep};
 
 use super::StoreError;

@@ -3,7 +3,7 @@
 use std::{error::Error, fmt, io, time::Duration};
 
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 
 /// The reason a store operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]

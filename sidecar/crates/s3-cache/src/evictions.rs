@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use sidecar_net::backoff::Backoff;
+use sidecar_base::backoff::Backoff;
 use tokio::{
     sync::{Semaphore, mpsc},
     time::{Instant, sleep},

@@ -8,7 +8,7 @@ use std::{
 };
 
 use quick_cache::sync::Cache as Map;
-use sidecar_net::clock::now;
+use sidecar_base::clock::now;
 use tokio::{
     runtime::Handle,
     time::{Instant, sleep},

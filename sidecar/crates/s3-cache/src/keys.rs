@@ -6,7 +6,8 @@ use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
 };
-use sidecar_net::{problem::Problem, tls::normalize_certificates, watched_file};
+use sidecar_base::{problem::Problem, watched_file};
+use sidecar_net::tls::normalize_certificates;
 
 use super::format::MasterEncryptionKey;
 use crate::credentials::keys::{read_key, read_key_pair};

@@ -38,7 +38,7 @@ use std::{fmt, future::poll_fn, ops::Range, str::FromStr, sync::Arc, time::Durat
 
 use crds::config;
 use futures::{TryStreamExt, future::Shared};
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 use tokio::{runtime::Handle, sync::oneshot, task::JoinSet, time::Instant};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 

@@ -16,11 +16,11 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, NoLabelSet},
     registry::Registry,
 };
+use sidecar_base::weak_map::WeakMap;
 use sidecar_core::telemetry::{
     histogram::Histogram,
     series::{self, MetricValue},
 };
-use sidecar_net::weak_map::WeakMap;
 
 /// Why a response was not stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use sidecar_net::clock::now;
+use sidecar_base::clock::now;
 use tokio::sync::Notify;
 
 use super::{

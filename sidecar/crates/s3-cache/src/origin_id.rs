@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sidecar_net::{backoff::Backoff, watched_file::sha256_digest};
+use sidecar_base::{backoff::Backoff, watched_file::sha256_digest};
 use tokio::time::sleep;
 
 use super::{StoreError, bucket::PutCondition, store::CacheStore};

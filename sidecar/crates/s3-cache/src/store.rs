@@ -14,7 +14,7 @@ use aws_sdk_s3::primitives::ByteStream;
 use crds::config::Cache;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use sidecar_net::{
+use sidecar_base::{
     problem::Problem,
     watched_file::{self, StableReader},
 };

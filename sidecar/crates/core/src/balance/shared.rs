@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
 };
 
-use sidecar_net::weak_map::WeakMap;
+use sidecar_base::weak_map::WeakMap;
 use tokio::sync::Notify;
 
 use super::{BalancerConfig, affinity::AffinitySession};

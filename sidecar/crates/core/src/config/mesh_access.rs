@@ -49,7 +49,7 @@ impl AccessVersion {
             validator.validate_mesh_access(bytes).or_else(|| Some(validator.validate(bytes).ok()?.config))
         })?;
         // The values are copied so that the parser's memory pages can be released.
-        sidecar_net::release_free_memory();
+        sidecar_base::release_free_memory();
         Some(Self {
             access: parsed.mesh.as_ref().map(|mesh| mesh.access.clone()),
             policy: parsed.policy.clone(),

@@ -8,10 +8,8 @@
 use std::time::Duration;
 
 use crds::config::DnsBackend;
-use sidecar_net::{
-    backoff::Backoff,
-    dns::{DnsResolver, LookupError},
-};
+use sidecar_base::backoff::Backoff;
+use sidecar_net::dns::{DnsResolver, LookupError};
 use tokio::time::{self, Instant, sleep_until};
 
 use super::{BackendSetPublisher, servers::EndpointResolver};

@@ -25,7 +25,8 @@ use crds::{
     },
     units::HttpUrl,
 };
-use sidecar_net::{ListenerEndpoint, dns::DnsResolver, mesh::TunnelClient, weak_map::WeakMap};
+use sidecar_base::weak_map::WeakMap;
+use sidecar_net::{ListenerEndpoint, dns::DnsResolver, mesh::TunnelClient};
 use tokio::sync::watch;
 use tokio_util::{
     sync::{CancellationToken, DropGuard},

@@ -19,10 +19,8 @@ use kube::{
 };
 use relay::{RelayClient, WatchTarget};
 use serde::de::DeserializeOwned;
-use sidecar_net::{
-    backoff::{Backoff, FullJitterBackoff},
-    tls::WorkloadIdentity,
-};
+use sidecar_base::backoff::{Backoff, FullJitterBackoff};
+use sidecar_net::tls::WorkloadIdentity;
 use tokio::{sync::OnceCell, time};
 
 /// Range of the server-side watch timeout. It is randomized so that sidecars do not resume their watches in

@@ -22,8 +22,9 @@ use crds::config::{
     BackendProtocol, GrpcCheck, HealthCheck, HttpCheck, MysqlCheck, PostgresCheck, PostgresRole, RedisCheck,
     RedisRole, ServerCheck,
 };
+use sidecar_base::problem::Problem;
 use sidecar_net as net;
-use sidecar_net::{ConnectTarget, Socket, problem::Problem, remote::describe_hyper_error};
+use sidecar_net::{ConnectTarget, Socket, remote::describe_hyper_error};
 use tokio::time::timeout;
 
 pub use self::grpc::{GrpcProbe, GrpcProbeError};

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use sidecar_net::{problem::Problem, watched_file};
+use sidecar_base::{problem::Problem, watched_file};
 
 const MAX_PASSWORD_FILE_BYTES: u64 = 4 << 10;
 

@@ -9,7 +9,7 @@ use prometheus_client::{
     metrics::{counter::ConstCounter, gauge::ConstGauge},
     registry::Registry,
 };
-use sidecar_net::clock::since_epoch;
+use sidecar_base::clock::since_epoch;
 
 /// The unit of `/proc/self/stat` (`USER_HZ`). The kernel ABI fixes it, regardless of the actual tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;

@@ -17,13 +17,11 @@ use opentelemetry_proto::tonic::{
 };
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use prost::Message;
+use sidecar_base::{problem::Problem, watched_file, weak_map::WeakMap};
 use sidecar_net::{
     dns::{DnsResolver, SystemDns},
-    problem::Problem,
     remote::{RemoteEndpoint, RemoteError, RequestSpec},
     tls::TlsStore,
-    watched_file,
-    weak_map::WeakMap,
 };
 use tokio::{
     sync::mpsc::{self, Receiver, Sender},

@@ -13,10 +13,8 @@ use std::{
 use bytes::Bytes;
 use crds::config::ExternalAuth;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
-use sidecar_net::{
-    problem::{Problem, REPORT_BUG_REMEDY},
-    remote::{PooledEndpoint, RequestSpec},
-};
+use sidecar_base::problem::{Problem, REPORT_BUG_REMEDY};
+use sidecar_net::remote::{PooledEndpoint, RequestSpec};
 use tokio::runtime::Handle;
 
 use super::{AuthCheck, AuthContext, AuthDecision, AuthMethod, AuthorizedClient, jwt::JwksRegistry};

@@ -4,10 +4,10 @@ pub use super::{
     jwt::fuzzing::{key_set, token},
     oidc::fuzzing::{cookie_secrets, login_cookies, login_query, login_session},
 };
-use sidecar_net::watched_file::FileContent;
+use sidecar_base::watched_file::FileContent;
+use sidecar_core::fuzzing::assert_no_secret_leak;
 
 use super::{keys::ApiKeyTable, passwords::PasswordTable};
-use sidecar_core::fuzzing::assert_no_secret_leak;
 
 /// Checks that every key maps to the name on its line, or that the parse error does not leak the file's
 /// contents.

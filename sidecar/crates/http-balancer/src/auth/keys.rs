@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use sidecar_net::{
+use sidecar_base::{
     problem::Problem,
     watched_file::{self, FileContent, WatchedFile, sha256_digest},
     weak_map::WeakMap,

@@ -24,7 +24,7 @@ mod tests;
 use std::{any::Any, sync::Arc, time::Duration};
 
 use crds::config::Authentication;
-use sidecar_net::problem::{Problem, ok_or_record};
+use sidecar_base::problem::{Problem, ok_or_record};
 use tokio::time::{sleep, timeout};
 
 pub(super) use self::decision::{AuthCheck, AuthContext, AuthDecision, AuthMethod, AuthorizedClient};

@@ -14,7 +14,7 @@ use std::{
 
 use crds::config;
 use parking_lot::Mutex;
-use sidecar_net::watched_file;
+use sidecar_base::watched_file;
 use sidecar_s3_cache::{Cache, CacheStoreMetrics, DiskCache, DiskSettings};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::{

@@ -23,14 +23,11 @@ pub use acme_challenge::HttpChallenge;
 use arc_swap::ArcSwapOption;
 use crds::config::{HttpListener, Tracing};
 use futures::future::LocalBoxFuture;
+use sidecar_base::problem::{Problem, ok_or_record};
 use sidecar_core::telemetry::{
     log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporters,
 };
-use sidecar_net::{
-    mesh::EdgeCounters,
-    problem::{Problem, ok_or_record},
-    tls::TlsServer,
-};
+use sidecar_net::{mesh::EdgeCounters, tls::TlsServer};
 
 pub(super) use self::authentication::{AuthorizedRequest, Reauthorization};
 use self::{

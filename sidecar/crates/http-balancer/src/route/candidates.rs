@@ -7,7 +7,7 @@
 use std::{borrow::Cow, cmp::Reverse, collections::HashMap};
 
 use crds::config::{AnchoredRegex, FieldMatch, FieldMatchType, HttpMethod, RouteMatch};
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 
 use super::{path::split_target, view::RequestView};
 

@@ -2,7 +2,7 @@
 
 use crds::config::{PublicRequest, RouteMatch};
 use memchr::memmem;
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 
 use super::{
     path::{has_dots_or_fragment, normalize, split_target},

@@ -27,8 +27,8 @@ use std::{
 };
 
 use crds::config::{BackendRef, BackendSource, HttpListener, HttpRoute, RouteTimeouts};
+use sidecar_base::{clock::since_epoch, problem::Problem};
 use sidecar_core::balance::{BackendPicker, SiteId};
-use sidecar_net::{clock::since_epoch, problem::Problem};
 
 pub(super) use self::{
     counters::RouteCounters, matches::PublicRequestMatcher, mirror::Mirror, view::RequestView,

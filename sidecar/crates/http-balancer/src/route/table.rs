@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use crds::config::{AnchoredRegex, HttpRoute, PathMatchType, RouteMatch};
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 
 use super::{
     candidates::{CandidateSet, MatchCandidate, compile_regex},

@@ -25,8 +25,8 @@ use aws_sigv4::{
 use crds::config::{AwsSigv4, HttpListener};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use sha2::{Digest, Sha256};
+use sidecar_base::problem::Problem;
 use sidecar_core::balance::Backend;
-use sidecar_net::problem::Problem;
 use sidecar_s3_cache::credentials::{self, RefreshingCredentials};
 
 use self::addressing::S3Endpoints;

@@ -5,7 +5,7 @@
 use std::{convert::Infallible, mem, pin::pin, sync::Arc, time::Duration};
 
 use crds::config::{FileSource, Reload};
-use sidecar_net::weak_map::WeakMap;
+use sidecar_base::weak_map::WeakMap;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout_at},

@@ -14,7 +14,7 @@ use futures::{
     future::{pending, select_all},
     stream::{self, BoxStream},
 };
-use sidecar_net::disk::TEMP_PREFIX;
+use sidecar_base::disk::TEMP_PREFIX;
 use tokio::sync::watch;
 
 use super::{

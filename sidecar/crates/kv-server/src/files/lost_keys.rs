@@ -12,8 +12,8 @@ use std::{
 use futures::{StreamExt, future::pending, stream::BoxStream};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use sidecar_base::watched_file::sha256_digest;
 use sidecar_core::state::StateDir;
-use sidecar_net::watched_file::sha256_digest;
 
 use super::{source::KeyValueSource, target::Digest};
 use crate::{KeyListing, PreviouslySeenKey};

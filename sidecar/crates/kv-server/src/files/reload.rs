@@ -8,9 +8,9 @@ use crds::{
     units::Duration,
 };
 use http::{HeaderMap, Method};
+use sidecar_base::problem::Problem;
 use sidecar_net::{
     dns::DnsResolver,
-    problem::Problem,
     remote::{RemoteEndpoint, RemoteError, RequestSpec},
     tls::TlsStore,
 };

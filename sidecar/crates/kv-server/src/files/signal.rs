@@ -17,7 +17,7 @@ use rustix::{
     io::Errno,
     process::{Pid, PidfdFlags, Signal, geteuid, kill_process, pidfd_open, pidfd_send_signal},
 };
-use sidecar_net::watched_file;
+use sidecar_base::watched_file;
 
 use super::processes::{
     ProcessInfo, find_processes_by_name, select_signal_targets, start_ticks_for_process_age,

@@ -13,7 +13,7 @@ use futures::{
     StreamExt, future,
     stream::{self, BoxStream},
 };
-use sidecar_net::watched_file::{FileVersion, StableReader, open_regular_file, redact_path};
+use sidecar_base::watched_file::{FileVersion, StableReader, open_regular_file, redact_path};
 use tokio::{
     sync::watch,
     task,
@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use crate::{KeyListing, KvHandle, PrefixValues, PreviouslySeenKey, StoreClosed};
-pub(super) use sidecar_net::watched_file::FILE_POLL_INTERVAL;
+pub(super) use sidecar_base::watched_file::FILE_POLL_INTERVAL;
 
 /// The reason reported for every key when no store is configured.
 pub(super) const NO_STORE_REASON: &str = "no key-value store is configured; add kv to the configuration";

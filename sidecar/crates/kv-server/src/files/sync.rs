@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt;
-use sidecar_net::{disk::FileStamp, watched_file::sha256_digest};
+use sidecar_base::{disk::FileStamp, watched_file::sha256_digest};
 use tokio::{
     sync::Semaphore,
     task,

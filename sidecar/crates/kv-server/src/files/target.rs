@@ -12,7 +12,7 @@ use std::{
 };
 
 use crds::units::{FileMode, FilePath};
-use sidecar_net::{
+use sidecar_base::{
     disk::{Directory, FileAccess, FileStamp},
     watched_file::sha256_digest,
 };

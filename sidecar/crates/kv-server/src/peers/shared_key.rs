@@ -13,11 +13,11 @@ use rustls::{
     pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer},
     sign::CertifiedKey,
 };
-use sidecar_net::{
-    problem::{Problem, REPORT_BUG_REMEDY, certificate_error, tls_error},
-    tls::PeerTlsConfig,
+use sidecar_base::{
+    problem::{Problem, REPORT_BUG_REMEDY},
     watched_file,
 };
+use sidecar_net::tls::{PeerTlsConfig, certificate_error, tls_error};
 
 /// Minimum length of the shared key. A shorter key could be brute-forced from a certificate.
 const MIN_KEY_BYTES: usize = 16;

@@ -3,9 +3,9 @@
 use std::{io, sync::Arc};
 
 use rustls::{ClientConfig, ServerConfig};
+use sidecar_base::problem::Problem;
 use sidecar_net::{
     Socket, Stream,
-    problem::Problem,
     tls::{ClientPolicy, MutualTls, PeerTlsConfig, ReloadablePeerTls, accept_peer, connect_peer},
 };
 

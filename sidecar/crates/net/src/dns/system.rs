@@ -15,6 +15,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use sidecar_base::watched_file::read_limited;
 use tokio::time::sleep;
 
 use super::{
@@ -22,7 +23,7 @@ use super::{
     hosts::HostsFile,
     resolver::{HOSTS_FILE_TTL, StubResolver},
 };
-use crate::{captured, watched_file::read_limited};
+use crate::captured;
 
 /// How often the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

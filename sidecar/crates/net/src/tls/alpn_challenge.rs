@@ -11,9 +11,12 @@ use rustls::{
     server::ClientHello,
     sign::{CertifiedKey, SingleCertAndKey},
 };
+use sidecar_base::problem::Problem;
 
-use super::PROVIDER;
-use crate::problem::{Problem, certificate_error, tls_error};
+use super::{
+    PROVIDER,
+    error::{certificate_error, tls_error},
+};
 
 const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
 

@@ -21,14 +21,11 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
+use sidecar_base::{problem::Problem, watched_file::sha256_digest};
 use webpki::RawPublicKeyEntity;
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate, x509::X509Version};
 
-use super::{PROVIDER, client_policy::ClientPolicy};
-use crate::{
-    problem::{Problem, tls_error},
-    watched_file::sha256_digest,
-};
+use super::{PROVIDER, client_policy::ClientPolicy, error::tls_error};
 
 /// A set of trusted CAs and directly trusted certificates.
 #[derive(Debug, Clone)]

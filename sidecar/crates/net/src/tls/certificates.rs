@@ -12,6 +12,7 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
+use sidecar_base::problem::Problem;
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, parse_x509_certificate};
 
 use super::{
@@ -19,7 +20,7 @@ use super::{
     material::{KeyPair, KeyPairPaths, TlsPaths},
     reloadable::{Reloadable, ReloadedValue},
 };
-use crate::{limits::LogThrottle, problem::Problem};
+use crate::limits::LogThrottle;
 
 /// A certificate and the host names that it covers.
 pub(super) struct NamedCertificate {

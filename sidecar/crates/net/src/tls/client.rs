@@ -18,11 +18,13 @@ use rustls::{
     pki_types::ServerName,
     sign::SingleCertAndKey,
 };
+use sidecar_base::problem::Problem;
 use tokio_rustls::TlsConnector;
 
 use super::{
     PROVIDER,
     anchors::TrustStore,
+    error::tls_error,
     explain::{explain_handshake_error, explain_handshake_error_with_postgres_hint},
     material::{ConfiguredPath, KeyPairPaths, TlsFileContents, TlsPaths},
     peers::TrustedPeers,
@@ -31,10 +33,7 @@ use super::{
     version::protocol_versions,
     workload::{MutualTls, WorkloadIdentity},
 };
-use crate::{
-    Socket, Stream, postgres,
-    problem::{Problem, tls_error},
-};
+use crate::{Socket, Stream, postgres};
 
 /// Size of each backend's TLS session cache. One entry suffices, because a backend has only one server name.
 const SESSION_CACHE_SIZE: usize = 1;

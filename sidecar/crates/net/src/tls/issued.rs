@@ -1,10 +1,10 @@
 //! A certificate issued by a CA, with the validity period that determines its renewal.
 
 use rustls::pki_types::CertificateDer;
+use sidecar_base::problem::{Problem, REPORT_BUG_REMEDY};
 use x509_parser::parse_x509_certificate;
 
 use super::material::TlsFileContents;
-use crate::problem::{Problem, REPORT_BUG_REMEDY};
 
 /// A certificate that is known to match its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]

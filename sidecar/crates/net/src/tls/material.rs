@@ -14,6 +14,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer},
     sign::{CertifiedKey, SigningKey},
 };
+use sidecar_base::{problem::Problem, watched_file};
 use x509_parser::parse_x509_certificate;
 
 use super::{
@@ -22,7 +23,6 @@ use super::{
     legacy_encryption::LegacyEncryptedKey,
     pem::{self, PemError, PemSection, SectionKind},
 };
-use crate::{problem::Problem, watched_file};
 
 /// Maximum size of a certificate, key or CA file. A system CA bundle is about 250 KiB.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -38,6 +38,7 @@ pub use alpn_challenge::AlpnChallenge;
 pub use client::{TlsClient, TlsPeer, TlsStartMode};
 pub(super) use client_policy::PresentedCredentials;
 pub use client_policy::{ClientPolicy, ClientPolicyId};
+pub use error::{certificate_error, tls_error};
 pub(super) use explain::{explain_handshake_error, explain_session_error};
 pub use hello::BufferedHello;
 pub use identity::CertificateNames;

@@ -13,6 +13,7 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
     version::TLS13,
 };
+use sidecar_base::problem::Problem;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -20,16 +21,13 @@ use super::{
     PROVIDER,
     anchors::{ClientVerifier, TrustStore},
     client_policy::ClientPolicy,
-    error::no_certificate_error,
+    error::{no_certificate_error, tls_error},
     explain::explain_handshake_error,
     material::{ConfiguredPath, KeyPairPaths, TlsFileContents, TlsPaths},
     reloadable::{Reloadable, ReloadedValue},
     trust::ServerVerifier,
 };
-use crate::{
-    Socket, Stream,
-    problem::{Problem, tls_error},
-};
+use crate::{Socket, Stream};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -6,12 +6,13 @@ use std::sync::{
     atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
-use super::material::{TlsFileContents, TlsPaths};
-use crate::{
+use sidecar_base::{
     clock::now,
     problem::Problem,
     watched_file::{ReloadErrorPolicy, WatchedFiles},
 };
+
+use super::material::{TlsFileContents, TlsPaths};
 
 /// A value that is reloaded from files. Connections read it, and a single task refreshes it.
 pub(super) struct Reloadable<T> {

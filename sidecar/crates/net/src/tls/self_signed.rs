@@ -8,9 +8,9 @@ use rustls::{
     pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer},
     sign::CertifiedKey,
 };
+use sidecar_base::problem::Problem;
 
-use super::{PROVIDER, material::KeyPair};
-use crate::problem::{Problem, tls_error};
+use super::{PROVIDER, error::tls_error, material::KeyPair};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 

@@ -11,6 +11,7 @@ use std::{
 
 use crds::config::{ClientCaMode, ListenerCertificate, ListenerTls, ListenerTlsSettings};
 use rustls::{ServerConfig, SupportedProtocolVersion, crypto::ring::Ticketer, server::Acceptor};
+use sidecar_base::problem::Problem;
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, server::TlsStream};
 
@@ -20,7 +21,7 @@ use super::{
     anchors::{ClientVerifier, TrustStore},
     certificates::{self, CertificateResolver, NamedCertificate, NamedCertificates},
     client_policy::ClientPolicy,
-    error::no_certificate_error,
+    error::{no_certificate_error, tls_error},
     explain::explain_handshake_error,
     material::{ConfiguredPath, KeyPair, KeyPairPaths, TlsPaths},
     peers::TrustedPeers,
@@ -29,11 +30,7 @@ use super::{
     version::protocol_versions,
     workload::{MutualTls, WorkloadIdentity},
 };
-use crate::{
-    Socket, Stream,
-    limits::LogThrottle,
-    problem::{Problem, tls_error},
-};
+use crate::{Socket, Stream, limits::LogThrottle};
 
 /// A client is disconnected if its handshake is not complete within this time.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,12 +13,12 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, NoLabelSet},
     registry::Registry,
 };
+use sidecar_base::{problem::Problem, watched_file, weak_map::WeakMap};
 
 use super::{
     AlpnChallenge, ReloadablePeerTls, TlsClient, TlsServer, TlsStartMode, WorkloadIdentity,
     reloadable::Reloadable,
 };
-use crate::{problem::Problem, watched_file, weak_map::WeakMap};
 
 const FILE_LABEL: &[&str] = &["file"];
 

@@ -7,12 +7,12 @@ use rustls::{
     client::danger::{ServerCertVerified, ServerCertVerifier},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
+use sidecar_base::problem::Problem;
 
 use super::{
     anchors::{TrustStore, impl_signature_verification, verify_server_chain},
     peers::PeerAuthorizer,
 };
-use crate::problem::Problem;
 
 /// Returns the system's CAs, which are the default if the settings specify none. They are loaded on first use
 /// and honor `SSL_CERT_FILE` and `SSL_CERT_DIR`. The sidecar's image contains Mozilla's CA bundle.

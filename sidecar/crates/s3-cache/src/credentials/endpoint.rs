@@ -8,7 +8,7 @@ use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
 use crds::{config::AwsCredentials, units::FileMode};
 use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
-use sidecar_net::{disk, problem::Problem};
+use sidecar_base::{disk, problem::Problem};
 use subtle::ConstantTimeEq;
 
 use super::{RefreshingCredentials, keys, web_identity::WebIdentityProvider};

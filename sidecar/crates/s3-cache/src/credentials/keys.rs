@@ -8,7 +8,7 @@ use aws_credential_types::{
 };
 use crds::config::{AwsKeyFiles, InlineCacheKeys};
 use parking_lot::Mutex;
-use sidecar_net::{
+use sidecar_base::{
     problem::Problem,
     watched_file::{self, FILE_POLL_INTERVAL, StableReader},
 };

@@ -19,7 +19,7 @@ pub use endpoint::{CredentialsDenied, CredentialsEndpoint};
 use aws_credential_types::provider::SharedCredentialsProvider;
 use aws_sdk_s3::config::Region;
 use crds::config::{AwsCredentials, AwsKeyFiles};
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 
 use self::{http::TrustRoots, keys::FileCredentials};
 

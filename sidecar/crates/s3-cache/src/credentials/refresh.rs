@@ -13,7 +13,7 @@ use aws_credential_types::{
     provider::{ProvideCredentials, SharedCredentialsProvider},
 };
 use crds::format_error_chain;
-use sidecar_net::backoff::FullJitterBackoff;
+use sidecar_base::backoff::FullJitterBackoff;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},

@@ -16,7 +16,7 @@ use aws_sdk_sts::{
     error::{ProvideErrorMetadata, SdkError},
 };
 use crds::config::AwsCredentials;
-use sidecar_net::{backoff::Backoff, problem::Problem, watched_file};
+use sidecar_base::{backoff::Backoff, problem::Problem, watched_file};
 use tokio::time::{Instant, sleep};
 
 use super::{

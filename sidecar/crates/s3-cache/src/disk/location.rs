@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use crds::{config, names::volumes};
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 
 const MAX_DIRECTORY_NAME_LEN: usize = 200;
 

@@ -506,7 +506,11 @@ impl Writer {
         let _ = self.make_room(0);
         self.save_index();
         let objects = self.store.objects.read().len() as u64;
-        self.store.stats.record_cleanup(self.disk_bytes(), objects, sidecar_net::clock::now().unsigned_abs());
+        self.store.stats.record_cleanup(
+            self.disk_bytes(),
+            objects,
+            sidecar_base::clock::now().unsigned_abs(),
+        );
     }
 }
 

@@ -16,7 +16,7 @@ use std::{
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
-use sidecar_net::clock::now;
+use sidecar_base::clock::now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{

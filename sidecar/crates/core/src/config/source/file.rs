@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use sidecar_net::watched_file::{StableReader, poll_until, read_limited};
+use sidecar_base::watched_file::{StableReader, poll_until, read_limited};
 use tokio::sync::mpsc;
 
 use super::{ConfigDocument, ConfigOrigin, ConfigUpdate, newest_supported_key};
@@ -89,6 +89,6 @@ mod tests {
         let start = Instant::now();
         tokio::spawn(watch(path, sender));
         assert!(matches!(updates.recv().await, Some(ConfigUpdate::Found { .. })));
-        assert!(start.elapsed() < sidecar_net::watched_file::FILE_POLL_INTERVAL, "{:?}", start.elapsed());
+        assert!(start.elapsed() < sidecar_base::watched_file::FILE_POLL_INTERVAL, "{:?}", start.elapsed());
     }
 }

@@ -65,8 +65,9 @@ impl TokenCache {
 
 #[cfg(test)]
 mod tests {
+    use sidecar_base::watched_file::sha256_digest;
+
     use super::*;
-    use sidecar_net::watched_file::sha256_digest;
 
     fn keys() -> Arc<KeySet> {
         let set = br#"{"keys": [{"kty": "RSA", "n": "AQAB", "e": "AQAB"}]}"#;

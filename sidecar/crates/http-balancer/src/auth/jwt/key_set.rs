@@ -7,7 +7,7 @@ use jsonwebtoken::{
 };
 use serde::Deserialize;
 use serde_json::Value;
-use sidecar_net::{problem::Problem, watched_file::FileContent};
+use sidecar_base::{problem::Problem, watched_file::FileContent};
 
 /// Maximum number of keys in a set. Issuers typically publish two or three.
 pub(super) const MAX_KEYS: usize = 64;

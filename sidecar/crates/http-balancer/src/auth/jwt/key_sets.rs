@@ -7,13 +7,15 @@ use crds::{
     units::HttpUrl,
 };
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
-use sidecar_net::{
-    dns::{DnsResolver, SystemDns},
+use sidecar_base::{
     problem::Problem,
-    remote::RemoteEndpoint,
-    tls::TlsStore,
     watched_file::{self, FILE_POLL_INTERVAL},
     weak_map::WeakMap,
+};
+use sidecar_net::{
+    dns::{DnsResolver, SystemDns},
+    remote::RemoteEndpoint,
+    tls::TlsStore,
 };
 use tokio::{
     sync::Notify,

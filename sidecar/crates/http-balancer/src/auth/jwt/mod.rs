@@ -24,7 +24,7 @@ use jsonwebtoken::{
     Algorithm, Validation, dangerous::insecure_decode_claims, decode, decode_header, errors::ErrorKind,
 };
 pub use key_sets::JwksRegistry;
-use sidecar_net::{clock::since_epoch, problem::Problem, watched_file::sha256_digest};
+use sidecar_base::{clock::since_epoch, problem::Problem, watched_file::sha256_digest};
 pub(crate) use stats::DESCRIPTORS;
 
 use self::{

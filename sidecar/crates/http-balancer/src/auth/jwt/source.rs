@@ -14,11 +14,11 @@ use std::{
 use arc_swap::ArcSwapOption;
 use http::{HeaderMap, HeaderValue, Method, header};
 use parking_lot::{Mutex, MutexGuard};
-use sidecar_net::{
+use sidecar_base::{
     problem::Problem,
-    remote::{RemoteEndpoint, RequestSpec},
     watched_file::{FileContent, WatchedFile, sha256_digest},
 };
+use sidecar_net::remote::{RemoteEndpoint, RequestSpec};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout},

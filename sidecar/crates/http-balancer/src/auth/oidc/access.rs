@@ -4,7 +4,7 @@
 use std::{any::Any, collections::HashSet, sync::Arc};
 
 use crds::config::Oauth2Proxy;
-use sidecar_net::{
+use sidecar_base::{
     problem::Problem,
     watched_file::{FileContent, WatchedFile},
 };

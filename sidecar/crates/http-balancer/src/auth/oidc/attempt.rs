@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use sidecar_net::clock::since_epoch;
+use sidecar_base::clock::since_epoch;
 use subtle::ConstantTimeEq;
 
 /// Time allowed to complete a login.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use crds::config::{BearerIssuer, BearerTokens};
 use quick_cache::sync::Cache;
-use sidecar_net::watched_file::sha256_digest;
+use sidecar_base::watched_file::sha256_digest;
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{

@@ -12,7 +12,7 @@ use ring::{
     hkdf::{HKDF_SHA256, Prk, Salt},
     rand::{SecureRandom, SystemRandom},
 };
-use sidecar_net::{
+use sidecar_base::{
     problem::Problem,
     watched_file::{FileContent, sha256_digest},
 };

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use crds::config::{AnchoredRegex, Oauth2Proxy, SkipRoute};
 use percent_encoding::percent_decode;
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 
 use super::request::{BrowserRequest, split_path_and_query};
 use crate::auth::AuthContext;

@@ -4,7 +4,8 @@
 
 use std::sync::LazyLock;
 
-use sidecar_net::watched_file::FileContent;
+use sidecar_base::watched_file::FileContent;
+use sidecar_core::fuzzing::assert_no_secret_leak;
 
 use super::{
     attempt::LoginAttempt,
@@ -15,7 +16,6 @@ use super::{
     session::Session,
 };
 use crate::message::RequestHead;
-use sidecar_core::fuzzing::assert_no_secret_leak;
 
 static CIPHER: LazyLock<CookieCipher> =
     LazyLock::new(|| CookieCipher::parse("secret", b"not the secret of the corpus").unwrap());

@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use crds::config::{LoginHeaders, Oauth2Proxy};
-use sidecar_net::{problem::Problem, watched_file};
+use sidecar_base::{problem::Problem, watched_file};
 
 use super::session::{DEFAULT_CLAIM_HEADERS, Session};
 use crate::auth::{claims::escape_header_value, credentials::header_values};

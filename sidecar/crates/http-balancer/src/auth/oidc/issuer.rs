@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwapOption;
 use crds::config::{CodeChallengeMethod, Oidc, ProviderKind};
 use http::StatusCode;
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 use tokio::{
     sync::{Mutex, Semaphore, SemaphorePermit},
     time::{Instant, timeout},

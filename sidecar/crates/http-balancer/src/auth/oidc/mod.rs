@@ -44,7 +44,7 @@ use futures::{
     future::{BoxFuture, LocalBoxFuture},
 };
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
-use sidecar_net::{
+use sidecar_base::{
     problem::{Problem, REPORT_BUG_REMEDY},
     watched_file::{self, sha256_digest},
     weak_map::WeakMap,

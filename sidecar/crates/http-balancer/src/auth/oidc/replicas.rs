@@ -208,9 +208,9 @@ mod tests {
 
     use futures::FutureExt;
     use parking_lot::Mutex;
+    use sidecar_base::watched_file::FileContent;
 
     use super::*;
-    use sidecar_net::watched_file::FileContent;
 
     /// A store that responds immediately and reports one other replica.
     #[derive(Default)]

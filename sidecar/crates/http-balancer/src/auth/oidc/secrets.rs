@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use crds::config::{Oidc, ProviderKind};
-use sidecar_net::{
+use sidecar_base::{
     problem::{Problem, ok_or_record},
     watched_file::{FileContent, WatchedFile},
 };

@@ -6,7 +6,7 @@ use crds::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use sidecar_net::watched_file::sha256_digest;
+use sidecar_base::watched_file::sha256_digest;
 
 use super::identity::IssuedIdentity;
 use crate::auth::claims::{Claims, GROUPS_HEADER, escape_header_value};

@@ -10,7 +10,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use sidecar_net::watched_file::FileContent;
+use sidecar_base::watched_file::FileContent;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},

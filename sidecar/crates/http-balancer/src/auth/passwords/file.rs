@@ -3,7 +3,7 @@
 use std::{collections::HashMap, str::FromStr};
 
 use bcrypt::HashParts;
-use sidecar_net::{problem::Problem, watched_file::FileContent};
+use sidecar_base::{problem::Problem, watched_file::FileContent};
 
 /// Maximum bcrypt cost. Verifying a password takes about a second at this cost, and each increment doubles
 /// the time.

@@ -11,7 +11,7 @@ use std::{collections::HashMap, rc::Rc, sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use ring::{hmac, rand::SystemRandom};
-use sidecar_net::{
+use sidecar_base::{
     problem::{Problem, REPORT_BUG_REMEDY},
     watched_file::{self, WatchedFile},
     weak_map::WeakMap,

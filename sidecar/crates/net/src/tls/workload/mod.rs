@@ -19,6 +19,7 @@ use rustls::{
     pki_types::{CertificateDer, TrustAnchor, UnixTime},
     sign::SingleCertAndKey,
 };
+use sidecar_base::{clock::now, problem::Problem};
 use tokio::sync::watch;
 use x509_parser::parse_x509_certificate;
 
@@ -28,10 +29,7 @@ use super::{
     anchors::verify_server_chain,
     material::{ConfiguredPath, KeyPair, KeyPairPaths, TlsFileContents, TlsPaths},
 };
-use crate::{
-    clock::now,
-    problem::{Problem, tls_error},
-};
+use crate::tls::error::tls_error;
 
 /// The sidecar's current certificate and the CAs that authenticate its peers. Clones share the same state.
 #[derive(Debug, Clone, Default)]

@@ -18,18 +18,16 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
+use sidecar_base::problem::Problem;
 
 use super::{IdentityCertificate, IdentityCredentials, WorkloadIdentity};
-use crate::{
-    problem::{Problem, tls_error},
-    tls::{
-        PROVIDER,
-        client_policy::ClientPolicy,
-        error::no_identity_error,
-        peers::{PeerAuthorizer, TrustedPeers},
-        trust::ServerVerifier,
-        version::protocol_versions,
-    },
+use crate::tls::{
+    PROVIDER,
+    client_policy::ClientPolicy,
+    error::{no_identity_error, tls_error},
+    peers::{PeerAuthorizer, TrustedPeers},
+    trust::ServerVerifier,
+    version::protocol_versions,
 };
 
 /// The client and server configurations for TLS between sidecars, rebuilt whenever the identity or the CAs

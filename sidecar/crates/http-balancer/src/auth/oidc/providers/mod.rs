@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crds::config::{LoginProvider, ProviderKind};
 use http::StatusCode;
-use sidecar_net::{problem::Problem, watched_file};
+use sidecar_base::{problem::Problem, watched_file};
 use tokio::time::timeout;
 
 use self::google::Directory;

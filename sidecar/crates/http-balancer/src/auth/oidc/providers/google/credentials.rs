@@ -6,7 +6,7 @@ use crds::config::GoogleDefaultCredentials;
 use http::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sidecar_net::{problem::Problem, watched_file};
+use sidecar_base::{problem::Problem, watched_file};
 use tokio::task::spawn_blocking;
 
 use crate::auth::oidc::{

@@ -6,7 +6,7 @@ mod credentials;
 use crds::config::LoginProvider;
 use http::StatusCode;
 use serde_json::{Value, json};
-use sidecar_net::problem::Problem;
+use sidecar_base::problem::Problem;
 
 use self::credentials::{Credentials, exchange_assertion};
 use super::json::{MAX_PAGES, items, text, too_many_pages};

@@ -8,14 +8,14 @@ use std::{io, net::TcpStream, os::fd::OwnedFd};
 use tokio::io::{Interest, unix::AsyncFd};
 
 /// Registers a socket with the current runtime for read or accept readiness.
-pub(crate) fn register_readable(socket: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub fn register_readable(socket: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: the returned `AsyncFd` owns the descriptor, and neither closes nor replaces it while it is
     // registered.
     Ok(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?)
 }
 
 /// Registers a connection with the current runtime for read, write and urgent data readiness.
-pub(crate) fn register_connection(socket: TcpStream) -> io::Result<AsyncFd<TcpStream>> {
+pub fn register_connection(socket: TcpStream) -> io::Result<AsyncFd<TcpStream>> {
     let interest = Interest::READABLE | Interest::WRITABLE | Interest::PRIORITY;
     // SAFETY: the returned `AsyncFd` owns the descriptor, and neither closes nor replaces it while it is
     // registered.

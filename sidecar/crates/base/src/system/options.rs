@@ -44,7 +44,7 @@ pub fn enable_pktinfo(socket: impl AsFd, ipv6: bool) -> io::Result<()> {
 /// The kernel caps the value at half the receive buffer, counts data that is already queued, and signals
 /// readiness early if the sender cannot send more. A reader therefore never waits for bytes that cannot
 /// arrive (see `tcp_set_rcvlowat` in Linux).
-pub(crate) fn set_recv_low_water_mark(socket: impl AsFd, bytes: c_int) -> io::Result<()> {
+pub fn set_recv_low_water_mark(socket: impl AsFd, bytes: c_int) -> io::Result<()> {
     set_int_option(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, bytes)
 }
 

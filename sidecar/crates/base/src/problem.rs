@@ -9,11 +9,3 @@ pub const REPORT_BUG_REMEDY: &str = "this is a bug in the sidecar: please report
 pub fn ok_or_record<T>(problems: &mut Vec<Problem>, path: &str, result: Result<T, Problem>) -> Option<T> {
     result.map_err(|problem| problems.push(problem.with_path_prefix(path))).ok()
 }
-
-pub fn tls_error(error: rustls::Error) -> Problem {
-    Problem::new(format!("failed to set up TLS: {error}"), REPORT_BUG_REMEDY)
-}
-
-pub fn certificate_error(error: rcgen::Error) -> Problem {
-    Problem::new(format!("failed to generate a certificate: {error}"), REPORT_BUG_REMEDY)
-}

@@ -6,4 +6,4 @@ pub mod datagrams;
 pub(crate) mod lease;
 pub(crate) mod memory;
 pub mod options;
-pub(crate) mod readiness;
+pub mod readiness;
