@@ -31,4 +31,7 @@ import_image() { "$BIN/ctr" -a "$NODE_DIR/containerd.sock" -n k8s.io images impo
 import_node_images() {
   local tar
   for tar in "$(dirname "$BIN")"/images/*.tar; do import_image "$tar" || die "failed to load $tar"; done
+  # The examples use the upstream name, which this cluster cannot pull.
+  "$BIN/ctr" -a "$NODE_DIR/containerd.sock" -n k8s.io images tag --force docker.io/library/cluster-pause:1 \
+    registry.k8s.io/pause:3.10 >>"$RUN_DIR/log/images.log" 2>&1 || die "failed to tag the pause image" "see $RUN_DIR/log/images.log"
 }
