@@ -1,7 +1,16 @@
-# A cache that many pods share, so that they fetch each object from MinIO once. Clients with the label
-# `s3-cache: client` use http://localhost:9000 as their S3 endpoint. MinIO still authorizes every request.
+# A cache that many pods share, so that they fetch each object from MinIO once. MinIO still authorizes every request.
+# It needs the Service `minio` in the namespace `storage`, which storage.yaml provides.
+#
+# A client needs the label `s3-cache: client` and the annotation, and must run in the namespace of these policies. It
+# uses http://127.0.0.1:9000 as its S3 endpoint.
 #
 #   kubectl -n storage apply -f deploy/examples/cache-deployment.yaml
+#   kubectl -n storage rollout status deployment/s3-cache --timeout 5m
+#   kubectl -n storage run reader --image localhost/sidecar-demo:1 --annotations sidecar.io/inject=true \
+#     --labels s3-cache=client -- sleep 1h
+#   kubectl -n storage wait pod/reader --for condition=Ready --timeout 5m
+#   kubectl -n storage exec reader -c reader -- curl -fsS --aws-sigv4 aws:amz:us-east-1:s3 --user demo:demo-password \
+#     http://127.0.0.1:9000/texts/in/hello
 apiVersion: sidecar.io/v1alpha1
 kind: SidecarPolicy
 metadata:
@@ -10,18 +19,19 @@ spec:
   podSelector:
     matchLabels:
       s3-cache: server
+  # These sizes fit a laptop. For real use, start with 500m CPU, 2Gi of memory, 20Gi of capacity and 256Mi of fillMemory.
   injection:
     resources:
       # The page cache counts against the limit, which therefore bounds the data that is served from memory.
-      requests: {cpu: 500m, memory: 2Gi}
-      limits: {memory: 2Gi}
+      requests: {cpu: 100m, memory: 512Mi}
+      limits: {memory: 512Mi}
   http:
   - name: s3
     address: 0.0.0.0
     port: 9000
     cache:
-      local: {capacity: 20Gi}
-      fillMemory: 256Mi
+      local: {capacity: 2Gi}
+      fillMemory: 64Mi
     sites:
     - name: minio
       backends:

@@ -1,4 +1,5 @@
-# A database, a cache and names, each at an address of the pod's own: what is behind it may move, and connections do not fail.
+# Local listeners for a database, Redis and DNS. The application connects to 127.0.0.1, and the sidecar finds a healthy
+# server. This is a template: replace the backends with your own.
 #
 #   kubectl apply -f deploy/examples/databases.yaml
 apiVersion: sidecar.io/v1alpha1
@@ -11,19 +12,19 @@ spec:
     matchLabels:
       team: shop
   tcp:
-  # The pods of a headless Service: 127.0.0.1:5432 is one of them that is alive.
+  # Each connection to 127.0.0.1:5432 goes to a healthy pod of the Service.
   - name: orders
     port: 5432
     backends:
     - service:
         name: orders
         port: 5432
-    # CockroachDB says here that it is draining; a connect does not show that.
+    # A draining CockroachDB node still accepts connections, so check its HTTP port.
     health:
       port: 8080
       http:
         path: /health?ready=1
-  # Two caches that are found by DNS. A pool that has lost its cache connects to the other one.
+  # Redis servers from DNS. When one goes down, its connections are closed, so that clients reconnect to another.
   - name: cache
     port: 6379
     backends:
@@ -31,7 +32,7 @@ spec:
         host: cache.example.com
         port: 6379
         groupBy: ReverseName
-    # A cache that loads its data takes connections and does not respond.
+    # Redis accepts connections while it is still loading its data, so check it with PING.
     health:
       redis: {}
     onBackendDown: Close

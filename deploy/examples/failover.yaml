@@ -1,4 +1,5 @@
-# Two sites. All requests go to the first site that has a live backend; they come back once it has one again.
+# Failover between two sites. Requests go to the first site that has a healthy backend, and return to the primary when it
+# recovers. This is a template: replace the backends with your own.
 #
 #   kubectl apply -f deploy/examples/failover.yaml
 apiVersion: sidecar.io/v1alpha1
@@ -14,13 +15,13 @@ spec:
   - name: reports
     port: 9000
     sites:
-    # The Service of this cluster.
+    # A Service in this cluster.
     - name: primary
       backends:
       - service:
           name: reports
           port: http
-    # Four addresses in another data centre, and whatever a DNS name gives besides.
+    # Another data center: four fixed addresses, plus those of a DNS name.
     - name: recovery
       backends:
       - addresses:
@@ -32,6 +33,6 @@ spec:
       path: /healthz
       interval: 5s
       timeout: 2s
-      # One good check brings a backend back, three bad ones in a row take it out.
+      # Three failed checks in a row mark a backend down, and one successful check restores it.
       healthyThreshold: 1
       unhealthyThreshold: 3

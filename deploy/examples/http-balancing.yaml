@@ -1,9 +1,11 @@
-# Three backends, and a client whose sidecar balances over them. The client only knows 127.0.0.1.
+# A client calls 127.0.0.1:9000, and its sidecar balances the requests across three backends. This needs no privileges:
+# the namespace enforces the restricted Pod Security Standard.
 #
 #   kubectl apply -f deploy/examples/http-balancing.yaml
-#   kubectl -n sidecar-demo exec deploy/client -c client -- /bin/workload load --url http://127.0.0.1:9000/ --requests 300
+#   kubectl -n sidecar-demo rollout status deployment --timeout 5m
+#   kubectl -n sidecar-demo exec deploy/client -c client -- workload load --url http://127.0.0.1:9000/ --requests 300
 #
-# The last line of that counts the responses of each backend. The namespace enforces the restricted Pod Security Standard.
+# The report shows how many responses came from each backend.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -106,7 +108,7 @@ spec:
       labels:
         app: client
       annotations:
-        # This is all that a pod needs.
+        # This annotation is the only change that a workload needs.
         sidecar.io/inject: "true"
     spec:
       automountServiceAccountToken: false

@@ -1,13 +1,13 @@
-# Mutual TLS between two applications that know nothing of it, without a certificate that has to be made or distributed by hand: the operator
-# gives each sidecar the identity of its ServiceAccount, and the listener names the accounts that are let in. Both applications speak plain HTTP on their loopback.
+# Mutual TLS for one listener, with no certificates to manage. The operator issues each sidecar an identity for its
+# ServiceAccount, and the listener lists the accounts that may connect. Both applications use plain HTTP on loopback.
 #
 #   kubectl create namespace shop
 #   kubectl -n shop apply -f deploy/examples/identity.yaml
-#   kubectl -n shop exec deploy/client -c client -- /bin/workload get http://127.0.0.1:9000/
+#   kubectl -n shop rollout status deployment --timeout 5m
+#   kubectl -n shop exec deploy/client -c client -- workload get http://127.0.0.1:9000/
 #
-# A pod of another ServiceAccount is refused:
-#
-#   kubectl -n shop patch deployment client -p '{"spec": {"template": {"spec": {"serviceAccountName": "default"}}}}'
+# To see a rejected request, run `kubectl -n shop set serviceaccount deployment/client default`, and repeat the last two
+# commands.
 apiVersion: sidecar.io/v1alpha1
 kind: SidecarPolicy
 metadata:
@@ -49,7 +49,7 @@ spec:
       - service:
           name: web
           port: 443
-      # The server must run as a ServiceAccount of the Service's namespace.
+      # The server must run as a ServiceAccount in the Service's namespace.
       tls:
         identity: {}
 ---
@@ -97,7 +97,7 @@ spec:
         image: localhost/sidecar-workload:0.1.0
         imagePullPolicy: IfNotPresent
         args: [serve, --address, 127.0.0.1, --port, "8081"]
-        # The kubelet has no certificate to show, so that it asks past the sidecar, in the container.
+        # The kubelet has no client certificate, so the probe runs in the container and bypasses the sidecar.
         readinessProbe:
           exec:
             command: [/bin/workload, get, "http://127.0.0.1:8081/healthz", --timeout, 2s]

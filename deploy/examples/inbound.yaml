@@ -1,9 +1,12 @@
-# A sidecar in front of an application: clients reach port 8080 of the pod, where the sidecar listens, and the application
-# only listens on the pod's loopback. So no client gets past the sidecar, and its metrics count every request.
+# A sidecar in front of an application. The sidecar listens on the pod's port 8080, and the application only on loopback.
+# Clients therefore cannot bypass the sidecar, and its metrics count every request.
 #
 #   kubectl create namespace reports
 #   kubectl -n reports apply -f deploy/examples/inbound.yaml
-#   kubectl -n reports run client --rm -i --restart=Never --image localhost/sidecar-workload:0.1.0 -- get http://reports/
+#   kubectl -n reports rollout status deployment --timeout 5m
+#   kubectl -n reports run client --image localhost/sidecar-workload:0.1.0 -- sleep
+#   kubectl -n reports wait pod/client --for condition=Ready --timeout 5m
+#   kubectl -n reports exec client -- workload get http://reports/
 apiVersion: sidecar.io/v1alpha1
 kind: SidecarPolicy
 metadata:
@@ -14,7 +17,7 @@ spec:
       app: reports
   http:
   - name: inbound
-    # All addresses of the pod, and not its loopback, which is the default.
+    # Listens on all of the pod's addresses. The default is loopback only.
     address: 0.0.0.0
     port: 8080
     sites:
@@ -22,7 +25,7 @@ spec:
       backends:
       - addresses: ["127.0.0.1:8081"]
     health:
-      # The application is in the same pod: a check costs nothing, and what it finds is known at once.
+      # The application is in the same pod, so frequent checks are cheap.
       path: /healthz
       interval: 1s
       timeout: 1s
@@ -37,7 +40,7 @@ spec:
   ports:
   - name: http
     port: 80
-    # The sidecar's port and not the application's. A number, since it is no port of the application's container.
+    # The sidecar's port. Use its number, because the application's container does not declare it.
     targetPort: 8080
 ---
 apiVersion: apps/v1
@@ -66,16 +69,16 @@ spec:
       - name: reports
         image: localhost/sidecar-workload:0.1.0
         imagePullPolicy: IfNotPresent
-        # It serves on for 5 s after SIGTERM, in which clients learn that the pod goes. An application that ends at once needs a
-        # preStop hook that sleeps as long.
+        # It keeps serving for 5 s after SIGTERM, while clients drop the pod. An application that exits immediately
+        # needs a preStop hook that sleeps for that long.
         args: [serve, --address, 127.0.0.1, --port, "8081"]
-        # Through the sidecar, as clients come: the pod is ready when both are. The kubelet cannot reach the loopback.
+        # This probe goes through the sidecar, so the pod is ready only when both containers are.
         readinessProbe:
           httpGet:
             path: /healthz
             port: 8080
           periodSeconds: 1
-        # Past the sidecar: the application is not restarted for a fault elsewhere.
+        # This probe bypasses the sidecar, so a sidecar failure does not restart the application.
         livenessProbe:
           exec:
             command: [/bin/workload, get, "http://127.0.0.1:8081/healthz", --timeout, 2s]

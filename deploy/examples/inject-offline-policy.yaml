@@ -1,3 +1,4 @@
+# The policy for inject-offline.yaml.
 apiVersion: sidecar.io/v1alpha1
 kind: SidecarPolicy
 metadata:

@@ -1,8 +1,7 @@
-# A policy and a pod for injection without a cluster:
+# Injection without a cluster. This command prints the pod as the webhook would admit it:
 #
-#   operator inject -f deploy/examples/inject-offline.yaml --policy deploy/examples/inject-offline-policy.yaml --sidecar-image localhost/sidecar:0.1.0
-#
-# It prints the pod as the webhook would admit it.
+#   kubectl sidecar inject -f deploy/examples/inject-offline.yaml --policy deploy/examples/inject-offline-policy.yaml \
+#     --sidecar-image localhost/sidecar:0.1.0
 apiVersion: v1
 kind: Pod
 metadata:

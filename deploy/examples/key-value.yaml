@@ -1,10 +1,14 @@
-# Pods that share data without a database, and an application that only reads a file: what is written to one pod, all have.
+# Shared configuration without a database. A key that is written in one pod appears as a file in every pod.
 #
-#   kubectl create namespace shop
-#   kubectl -n shop apply -f deploy/examples/key-value.yaml
-#   echo '{"retries": 3}' | kubectl -n shop exec -i deploy/orders -c sidecar -- /sidecar conf put -i /dev/stdin /services/orders
+#   kubectl create namespace orders
+#   kubectl -n orders apply -f deploy/examples/key-value.yaml
+#   kubectl -n orders rollout status deployment --timeout 5m
+#   echo '{"retries": 3}' | kubectl -n orders exec -i deploy/orders -c sidecar -- conf put /services/orders
+#   for pod in $(kubectl -n orders get pods -o name); do
+#     kubectl -n orders exec "$pod" -c orders -- timeout 60 sh -c 'until cat /config/orders.json; do sleep 1; done'
+#   done
 #
-# Every pod has it now as /config/orders.json, and at http://127.0.0.1:7070/map?k=/services/orders.
+# Applications can also read the key at http://127.0.0.1:7070/value?k=/services/orders.
 apiVersion: sidecar.io/v1alpha1
 kind: SidecarPolicy
 metadata:
@@ -13,17 +17,17 @@ spec:
   podSelector:
     matchLabels:
       app: orders
-  # All pods of the policy are one group. They authenticate each other, and no certificate has to be distributed by hand.
+  # The policy's pods find and authenticate each other automatically.
   kv:
     maxSize: 64Mi
   files:
     mountPath: /config
-    # The application starts without its file once these have passed.
+    # After this time, the application starts even if a file is missing.
     startTimeout: 10s
     items:
     - key: /services/orders
       path: orders.json
-      # What is no JSON is refused, and the last good file stays.
+      # Invalid JSON is rejected, and the last valid file is kept.
       check: Json
     - configMap:
         name: orders

@@ -2,7 +2,11 @@
 # with mutual TLS. The Service and the Deployments need no changes.
 #
 #   kubectl apply -f deploy/examples/mesh.yaml
+#   kubectl -n sidecar-demo rollout status deployment --timeout 5m
+#   kubectl -n sidecar-demo exec deploy/client -c client -- workload load --url http://backend/ --requests 300
 #   kubectl sidecar edges -n sidecar-demo
+#
+# The policy captures calls with the hosts file, which needs no privileges. docs/mesh.md describes `capture: Redirect`.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -116,7 +120,7 @@ spec:
       - name: client
         image: localhost/sidecar-workload:0.1.0
         imagePullPolicy: IfNotPresent
-        args: [load, --url, "http://backend/", --rate, "2", --concurrency, "1"]
+        args: [sleep]
         resources:
           requests: {cpu: 20m, memory: 16Mi}
           limits: {memory: 64Mi}

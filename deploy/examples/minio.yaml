@@ -1,10 +1,16 @@
-# MinIO in namespace "storage" for the pods of namespace "analytics", at http://127.0.0.1:9000 there.
+# Balances and caches S3 requests. The opted-in pods of the namespace `analytics` use http://127.0.0.1:9000 as their
+# endpoint. It needs the Service `minio` in the namespace `storage`, which storage.yaml provides.
 #
-#   kubectl create namespace analytics
+#   kubectl create namespace analytics --dry-run=client -o yaml | kubectl apply -f -
 #   kubectl annotate namespace storage sidecar.io/export-to=analytics
 #   kubectl apply -f deploy/examples/minio.yaml
+#   kubectl -n analytics run reader --image localhost/sidecar-demo:1 --annotations sidecar.io/inject=true -- sleep 1h
+#   kubectl -n analytics wait pod/reader --for condition=Ready --timeout 5m
+#   kubectl -n analytics exec reader -c reader -- curl -fsS --aws-sigv4 aws:amz:us-east-1:s3 --user demo:demo-password \
+#     http://127.0.0.1:9000/texts/in/hello
 #
-# Without the annotation, which is the consent of the owner of "storage", the policy's condition ResolvedRefs is False.
+# The owner of `storage` grants access with the export-to annotation. Without it, the policy's ResolvedRefs condition is
+# False.
 apiVersion: sidecar.io/v1alpha1
 kind: SidecarPolicy
 metadata:
@@ -14,6 +20,9 @@ spec:
   http:
   - name: minio
     port: 9000
+    # Each pod caches its own reads on disk. Short-lived pods, such as Spark executors that read each object once, gain
+    # more from a shared cache: see cache-deployment.yaml.
+    cache: {}
     sites:
     - name: primary
       backends:
@@ -22,5 +31,5 @@ spec:
           namespace: storage
           port: 9000
     health:
-      # A server that has lost its quorum of disks returns 503 here and takes no requests.
+      # A server that fails this check gets no requests.
       path: /minio/health/ready

@@ -1,4 +1,5 @@
-# A word count for Kubeflow's Spark operator. Apply deploy/examples/minio.yaml and deploy/examples/spark.yaml first.
+# A word count for Kubeflow's Spark operator. Sidecars balance and cache the S3 requests of the driver and the executors.
+# Set up minio.yaml and spark.yaml first. This is a template: set your own image, main class and arguments.
 # The Spark operator must watch this namespace (its Helm value spark.jobNamespaces). Its webhook is not required.
 apiVersion: sparkoperator.k8s.io/v1beta2
 kind: SparkApplication

@@ -1,9 +1,10 @@
-# What the drivers of Spark jobs in namespace "analytics" need, whose pods reach MinIO by deploy/examples/minio.yaml:
+# RBAC for Spark drivers in the namespace `analytics`. Set up minio.yaml first, which balances and caches their S3
+# requests. The credentials here are those of storage.yaml.
 #
-#   kubectl apply -f deploy/examples/minio.yaml -f deploy/examples/spark.yaml
-#   kubectl -n analytics create secret generic s3 --from-literal=accessKey=USER --from-literal=secretKey=SECRET
-#   spark-submit --master k8s://https://API-SERVER --deploy-mode cluster --properties-file deploy/examples/spark-sidecar.conf \
-#     --conf spark.kubernetes.container.image=IMAGE --class CLASS local:///PATH/OF/YOUR.jar s3a://BUCKET/PATH
+#   kubectl apply -f deploy/examples/spark.yaml
+#   kubectl -n analytics create secret generic s3 --from-literal=accessKey=demo --from-literal=secretKey=demo-password
+#
+# Then start a job with spark-application.yaml or spark-sidecar.conf.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -1,15 +1,23 @@
-# Mutual TLS between two applications that know nothing of it: the client's sidecar shows a certificate and verifies the
-# server's, the server's sidecar does the same in turn. Both applications speak plain HTTP on their loopback.
+# Mutual TLS with your own certificates. Each sidecar presents its certificate and verifies the other's. Both applications
+# use plain HTTP on loopback. These commands create a test CA with OpenSSL 3:
 #
+#   keys=$(mktemp -d)
+#   openssl req -x509 -newkey ed25519 -noenc -subj /CN=ca -keyout "$keys/ca.key" -out "$keys/ca.crt"
 #   kubectl create namespace secure
-#   kubectl -n secure create secret generic ca --from-file ca.crt
-#   kubectl -n secure create secret tls web-tls --cert web.crt --key web.key              # for web.secure.svc
-#   kubectl -n secure create secret tls client-tls --cert client.crt --key client.key     # for TLS clients
+#   kubectl -n secure create secret generic ca --from-file "$keys/ca.crt"
+#   for name in web client; do
+#     openssl req -newkey ed25519 -noenc -subj "/CN=$name" -keyout "$keys/$name.key" -out "$keys/$name.crt" \
+#       -CA "$keys/ca.crt" -CAkey "$keys/ca.key" \
+#       -addext basicConstraints=CA:FALSE -addext "subjectAltName=DNS:$name.secure.svc"
+#     kubectl -n secure create secret tls "$name-tls" --cert "$keys/$name.crt" --key "$keys/$name.key"
+#   done
+#   rm -r "$keys"
 #   kubectl -n secure apply -f deploy/examples/tls.yaml
-#   kubectl -n secure exec deploy/client -c client -- /bin/workload get http://127.0.0.1:9000/
+#   kubectl -n secure rollout status deployment --timeout 5m
+#   kubectl -n secure exec deploy/client -c client -- workload get http://127.0.0.1:9000/
 #
-# cert-manager keeps such Secrets too, with ca.crt in each: write caSecret: {name: client-tls} then. When a Secret is renewed, the
-# sidecars take it over within about a minute, and no request fails.
+# Secrets from cert-manager include ca.crt, so with those you can write `caSecret: {name: client-tls}`. The sidecars load
+# a renewed Secret within about a minute, without failing any requests.
 apiVersion: sidecar.io/v1alpha1
 kind: SidecarPolicy
 metadata:
@@ -25,7 +33,7 @@ spec:
     tls:
       certificateSecret:
         name: web-tls
-      # Clients without a certificate of this CA are not let in.
+      # Clients must present a certificate from this CA.
       clientCa:
         secret:
           name: ca
@@ -55,7 +63,7 @@ spec:
       - service:
           name: web
           port: 443
-      # The certificate must be for web.NAMESPACE.svc, since the backends are a Service's.
+      # The server's certificate must be valid for the Service's name, web.NAMESPACE.svc.
       tls:
         caSecret:
           name: ca
@@ -101,7 +109,7 @@ spec:
         image: localhost/sidecar-workload:0.1.0
         imagePullPolicy: IfNotPresent
         args: [serve, --address, 127.0.0.1, --port, "8081"]
-        # The kubelet has no certificate to show, so that it asks past the sidecar, in the container.
+        # The kubelet has no client certificate, so the probe runs in the container and bypasses the sidecar.
         readinessProbe:
           exec:
             command: [/bin/workload, get, "http://127.0.0.1:8081/healthz", --timeout, 2s]
