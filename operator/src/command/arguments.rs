@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use super::{connection::ConnectionArgs, help::WithExamples, output::OutputArgs};
+use super::{cluster::connection::ConnectionArgs, help::WithExamples, output::OutputArgs};
 use crate::inject::bounds::SidecarBounds;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;

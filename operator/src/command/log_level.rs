@@ -12,9 +12,11 @@ use tokio::task::{JoinError, spawn_blocking};
 
 use super::{
     LogArgs,
-    connection::{self, ConnectionArgs},
-    error::ClusterError,
-    target::Target,
+    cluster::{
+        connection::{self, ConnectionArgs},
+        error::ClusterError,
+        target::Target,
+    },
 };
 
 /// An error setting a sidecar's log level.

@@ -8,7 +8,7 @@ use top_view::DisplayArgs;
 
 use super::{
     EdgesArgs, LogLevel, ManifestArgs, OfflineArgs, StatArgs, StatusArgs, TapArgs,
-    connection::ConnectionArgs, help::WithExamples, output::OutputArgs,
+    cluster::connection::ConnectionArgs, help::WithExamples, output::OutputArgs,
 };
 
 /// Executable name under which the program acts as a kubectl plugin.

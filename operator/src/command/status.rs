@@ -14,14 +14,16 @@ use serde::Serialize;
 
 use super::{
     StatusArgs,
-    applied_config::{AppliedConfig, POLICY_DELETED, fetch_applied_config},
-    connection::{self, Connection, ConnectionArgs},
-    error::ClusterError,
-    injected_pods::{InjectedPod, visit_unfinished_pods},
+    cluster::{
+        applied_config::{AppliedConfig, POLICY_DELETED, fetch_applied_config},
+        connection::{self, Connection, ConnectionArgs},
+        error::ClusterError,
+        injected_pods::{InjectedPod, visit_unfinished_pods},
+        pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
+        sidecar_state::SidecarState,
+        target::Target,
+    },
     output::{OutputFormat, Printable},
-    pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
-    sidecar_state::SidecarState,
-    target::Target,
 };
 use crate::inject::mesh::PodMesh;
 

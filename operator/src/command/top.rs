@@ -6,9 +6,11 @@ use top_view::TopOptions;
 
 use super::{
     TopArgs,
-    connection::{self, ConnectionArgs},
-    pod_proxy::PodProxy,
-    target::Target,
+    cluster::{
+        connection::{self, ConnectionArgs},
+        pod_proxy::PodProxy,
+        target::Target,
+    },
 };
 
 const UNREACHABLE_HINT: &str =

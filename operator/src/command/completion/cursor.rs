@@ -2,7 +2,7 @@
 
 use clap::{Arg, Args, Command, FromArgMatches};
 
-use crate::command::connection::ConnectionArgs;
+use crate::command::cluster::connection::ConnectionArgs;
 
 /// The kind of word that is being typed.
 #[derive(Clone, Copy)]

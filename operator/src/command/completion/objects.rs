@@ -7,7 +7,7 @@ use kube::{
     api::{ApiResource, DynamicObject, ListParams},
 };
 
-use crate::command::{
+use crate::command::cluster::{
     connection::{Connection, ConnectionArgs, connect, load_kubeconfig},
     target::{KINDS, POD, ResourceKind},
 };

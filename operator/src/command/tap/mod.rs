@@ -21,9 +21,11 @@ use crds::{
 
 use super::{
     TargetArgs,
-    connection::{self, ConnectionArgs},
-    error::ClusterError,
-    target::{ResourceKind, Target},
+    cluster::{
+        connection::{self, ConnectionArgs},
+        error::ClusterError,
+        target::{ResourceKind, Target},
+    },
 };
 use crate::sidecars::sanitize;
 

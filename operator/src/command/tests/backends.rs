@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use testkit::{Sidecar, free_port, get, retry};
 
 use crate::command::{
-    OutputArgs, OutputFormat, StatusArgs, connection::Connection, pod::explain_pod, running_pods::check_pods,
-    status::print_status,
+    OutputArgs, OutputFormat, StatusArgs, check::running_pods::check_pods, cluster::connection::Connection,
+    explain::pod::explain_pod, status::print_status,
 };
 
 /// A sidecar with one working listener, one whose backend is down, and one without any known backend.

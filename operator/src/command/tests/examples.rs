@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::command::documents::Document;
+use crate::command::manifests::documents::Document;
 
 /// Typical Helm output, with empty fields and existing entries in every list that injection extends.
 const HELM_DEPLOYMENT: &str = "---

@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    AutoMode, ManifestArgs, OfflineArgs, OfflineError, OutputArgs, documents, explain, inject, uninject, yaml,
+    AutoMode, ManifestArgs, OfflineArgs, OfflineError, OutputArgs, explain, inject,
+    manifests::{documents, yaml},
+    uninject,
 };
 
 const POLICY: &str = "apiVersion: sidecar.io/v1alpha1

@@ -11,8 +11,10 @@ use serde::Serialize;
 use super::{ScopeArgs, Selection, TrafficError, TrafficView, allow, write_table};
 use crate::{
     command::{
-        connection::{self, Connection, ConnectionArgs},
-        error::ClusterError,
+        cluster::{
+            connection::{self, Connection, ConnectionArgs},
+            error::ClusterError,
+        },
         output::{OutputArgs, OutputFormat, Printable},
     },
     inject::captured::BypassedHostname,

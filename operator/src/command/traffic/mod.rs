@@ -23,7 +23,7 @@ pub use self::{
     edges::{EdgesArgs, edges},
     stat::{StatArgs, stat},
 };
-use super::{
+use super::cluster::{
     connection::Connection,
     error::ClusterError,
     injected_pods::visit_unfinished_pods,

@@ -9,8 +9,10 @@ use serde::Serialize;
 use super::{ScopeArgs, Selection, TrafficError, TrafficView, write_table};
 use crate::{
     command::{
-        connection::{self, Connection, ConnectionArgs},
-        error::ClusterError,
+        cluster::{
+            connection::{self, Connection, ConnectionArgs},
+            error::ClusterError,
+        },
         output::{OutputArgs, OutputFormat, Printable},
     },
     traffic::{TrafficCounters, TrafficSummary, UnreachablePod, summarize_services},

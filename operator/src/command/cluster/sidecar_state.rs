@@ -1,0 +1,145 @@
+//! The state of one running sidecar, as `status` and `explain` report it.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::{
+    applied_config::AppliedConfig,
+    health::{ListenerHealth, UnhealthyListener, fetch_listener_health},
+    mesh_state::PodMeshState,
+    pod_proxy::PodProxy,
+};
+use crate::{
+    inject::mesh::PodMesh,
+    sidecars::{ReportedConfigState, SidecarReport},
+};
+
+/// A sidecar's state. Fields are `None` if the sidecar did not report them.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SidecarState {
+    pub(crate) version: Option<String>,
+    pub(crate) generation: Option<i64>,
+    pub(crate) configuration: ConfigStatus,
+    pub(crate) degraded: Option<String>,
+    pub(crate) unhealthy_listeners: Option<Vec<UnhealthyListener>>,
+    /// `None` if neither the pod nor its policy has a mesh.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) mesh: Option<PodMeshState>,
+}
+
+impl SidecarState {
+    /// Queries a sidecar. `applied` is its policy's configuration, or the reason why that is unavailable.
+    pub(crate) async fn query(
+        sidecar: &PodProxy,
+        applied: Result<&AppliedConfig, &str>,
+        mesh: PodMesh,
+    ) -> Self {
+        let access = applied.ok().and_then(|applied| applied.mesh.as_ref());
+        let (report, health, mesh) = futures::join!(
+            sidecar.query_status(),
+            fetch_listener_health(sidecar, applied),
+            PodMeshState::query(sidecar, mesh, access)
+        );
+        let configuration = match &report {
+            Ok(report) => ConfigStatus::new(report, applied),
+            Err(reason) => ConfigStatus { state: ConfigState::Unknown, reason: Some(reason.clone()) },
+        };
+        let report = report.ok();
+        Self {
+            version: report.as_ref().and_then(SidecarReport::version),
+            generation: report.as_ref().and_then(SidecarReport::generation),
+            configuration,
+            degraded: report.as_ref().and_then(SidecarReport::problem).map(|problem| problem.text),
+            unhealthy_listeners: health.ok().and_then(ListenerHealth::into_unhealthy),
+            mesh,
+        }
+    }
+}
+
+/// Whether a sidecar runs its policy's current configuration.
+#[derive(Debug, Serialize)]
+pub(crate) struct ConfigStatus {
+    state: ConfigState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "camelCase")]
+enum ConfigState {
+    Current,
+    Behind,
+    Rejected,
+    Unknown,
+}
+
+impl ConfigStatus {
+    fn new(report: &SidecarReport, applied: Result<&AppliedConfig, &str>) -> Self {
+        let AppliedConfig { desired, unapplied_generation, deleted_policies, .. } = match applied {
+            Ok(applied) => applied,
+            Err(reason) => return Self { state: ConfigState::Unknown, reason: Some(reason.to_owned()) },
+        };
+        let (state, reason) = match (report.sync_state(desired), unapplied_generation) {
+            (ReportedConfigState::Current, Some(generation)) => (
+                ConfigState::Behind,
+                Some(format!("generation {generation} of the policy is not applied, see its conditions")),
+            ),
+            (ReportedConfigState::Current, None) if deleted_policies.is_empty() => {
+                (ConfigState::Current, None)
+            }
+            (ReportedConfigState::Current, None) => (
+                ConfigState::Current,
+                Some(format!("retaining the configuration of deleted {}", deleted_policies.join(" and "))),
+            ),
+            (ReportedConfigState::Stale, _) => (ConfigState::Behind, None),
+            (ReportedConfigState::Rejected(reason), _) => (ConfigState::Rejected, Some(reason)),
+        };
+        Self { state, reason }
+    }
+}
+
+impl fmt::Display for ConfigStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (state, separator) = match self.state {
+            ConfigState::Current => ("current", ", "),
+            ConfigState::Behind => ("behind", ": "),
+            ConfigState::Rejected => ("rejected", ": "),
+            ConfigState::Unknown => ("unknown", ": "),
+        };
+        match &self.reason {
+            Some(reason) => write!(f, "{state}{separator}{reason}"),
+            None => f.write_str(state),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crds::admin::{SidecarStatus, configuration_hash};
+
+    use super::*;
+    use crate::sidecars::DesiredConfig;
+
+    #[test]
+    fn status_shows_unapplied_and_deleted_policies() {
+        let report = SidecarReport::Status(SidecarStatus {
+            hash: Some(configuration_hash("new")),
+            ..Default::default()
+        });
+        let describe = |unapplied_generation: Option<i64>, deleted_policies: &[&str]| {
+            let applied = AppliedConfig {
+                desired: DesiredConfig::new(2, [&"new".to_owned()]),
+                unapplied_generation,
+                deleted_policies: deleted_policies.iter().map(|name| (*name).to_owned()).collect(),
+                forwarding_listeners: None,
+                mesh: None,
+            };
+            ConfigStatus::new(&report, Ok(&applied)).to_string()
+        };
+        assert_eq!(describe(None, &[]), "current");
+        assert!(describe(Some(3), &[]).starts_with("behind: generation 3 of the policy is not applied"));
+        assert_eq!(describe(None, &["storage"]), "current, retaining the configuration of deleted storage");
+    }
+}

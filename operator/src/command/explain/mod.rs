@@ -1,0 +1,33 @@
+//! `kubectl sidecar explain`: shows the injection decision for a pod, the decision if it were recreated, and
+//! its sidecar's status. Information that the user may not read is omitted.
+
+pub(super) mod pod;
+mod workload;
+
+use std::io::Write;
+
+use self::{pod::explain_pod, workload::explain_workload};
+use super::{
+    ExplainArgs,
+    cluster::{
+        connection::{self, ConnectionArgs},
+        error::ClusterError,
+        target::Target,
+    },
+};
+
+/// Explains the injection of a pod, or of a workload's pods, using the caller's credentials.
+pub async fn explain_object(
+    args: &ExplainArgs,
+    flags: &ConnectionArgs,
+    out: impl Write,
+) -> Result<(), ClusterError> {
+    let target = Target::parse(&args.target.reference)?;
+    let connection = connection::connect(flags)?;
+    if target.is_pod() {
+        let pod = target.fetch_pod(&connection).await?;
+        Ok(args.output.print(&explain_pod(&connection, &pod).await, out)?)
+    } else {
+        Ok(args.output.print(&explain_workload(&connection, &target).await?, out)?)
+    }
+}

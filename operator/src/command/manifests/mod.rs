@@ -1,0 +1,9 @@
+//! Reads manifests, and finds the policies and pod templates in them.
+
+pub(super) mod documents;
+pub(super) mod labels;
+pub(super) mod opt_in;
+pub(super) mod policies;
+mod schema;
+pub(super) mod templates;
+pub(super) mod yaml;
