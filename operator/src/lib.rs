@@ -1,5 +1,5 @@
-//! The operator: a mutating admission webhook and a controller in one process, both built on the pure
-//! function [`inject`].
+//! The operator has three jobs: the admission [`webhook`], the [`controller`], and the kubectl plugin in
+//! [`command`]. All three are built on the pure function [`inject`].
 
 pub mod api_health;
 pub mod certificates;
@@ -18,6 +18,7 @@ mod resolve;
 pub mod run;
 pub mod server;
 pub mod sidecars;
+mod status_page;
 pub mod telemetry;
 mod traffic;
 mod watch_backoff;

@@ -135,7 +135,7 @@ fn find_condition<'a>(conditions: &'a [Condition], type_: &str) -> Option<&'a Co
 }
 
 /// Formats `count` followed by the phrase that agrees with it, as in "1 pod has" and "2 pods have".
-pub(super) fn pluralize(count: impl Display, singular: &str, plural: &str) -> String {
+pub(crate) fn pluralize(count: impl Display, singular: &str, plural: &str) -> String {
     let count = count.to_string();
     format!("{count} {}", if count == "1" { singular } else { plural })
 }

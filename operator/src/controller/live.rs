@@ -72,7 +72,7 @@ fn pollable_ip(pod: Pod, policy: &ObjectKey) -> Option<(String, IpAddr)> {
 }
 
 /// Returns `false` for node-local addresses, which the operator never polls.
-pub(super) fn is_pod_address(address: IpAddr) -> bool {
+pub(crate) fn is_pod_address(address: IpAddr) -> bool {
     let link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),

@@ -41,18 +41,18 @@
 
 mod apply;
 mod canary;
-mod conditions;
+pub(crate) mod conditions;
 mod config_writer;
 mod empty_settings;
 pub(crate) mod enforced;
 mod evict;
 pub mod lease;
-mod live;
+pub(crate) mod live;
 mod mesh;
 pub(crate) mod metrics;
 mod objects;
 mod plan;
-mod pod_counts;
+pub(crate) mod pod_counts;
 mod programmed;
 mod queue;
 mod reconcile;
@@ -60,15 +60,13 @@ mod reports;
 mod rollout;
 mod route_status;
 mod route_status_writer;
-pub(crate) mod service_graph;
 mod sidecar_bypass;
 mod status;
-pub(crate) mod status_page;
 mod status_patch;
 mod status_poller;
 mod sweep;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

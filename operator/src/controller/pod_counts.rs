@@ -44,7 +44,7 @@ const INFORMATIONAL_ANNOTATIONS: [&str; 8] = [
 
 /// How a pod deviates from its policy. Variants are in eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum PodDrift {
+pub(crate) enum PodDrift {
     /// The pod has no sidecar.
     NotInjected,
     /// The pod's sidecar differs from the one that a new pod would get.
@@ -53,9 +53,9 @@ pub(super) enum PodDrift {
 
 /// A pod that does not match its policy.
 #[derive(Debug, Clone)]
-pub(super) struct DriftedPod {
-    pub(super) pod: Arc<PodInfo>,
-    pub(super) drift: PodDrift,
+pub(crate) struct DriftedPod {
+    pub(crate) pod: Arc<PodInfo>,
+    pub(crate) drift: PodDrift,
     /// Hash of the sidecar template that a new pod without annotation overrides would get. While the hash is
     /// unchanged, replacing the pod again yields the same sidecar.
     pub(super) template_hash: Arc<str>,
@@ -63,7 +63,7 @@ pub(super) struct DriftedPod {
 
 /// Returns the pods with a missing or outdated sidecar whose main policy is `policy`. This includes pods that
 /// merge other policies into it.
-pub(super) fn drifted_pods(
+pub(crate) fn drifted_pods(
     key: &ObjectKey,
     policy: &SidecarPolicy,
     index: &Index,

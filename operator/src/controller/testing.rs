@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::plan::PlanContext;
-pub(super) use crate::index::testing::*;
+pub(crate) use crate::index::testing::*;
 use crate::{identity, inject::InjectSettings};
 
-pub(super) fn context() -> PlanContext {
+pub(crate) fn context() -> PlanContext {
     let settings = InjectSettings::new("sidecar:1", "sidecar-system");
     PlanContext {
         settings,
@@ -23,16 +23,16 @@ pub(super) fn context() -> PlanContext {
 }
 
 /// The write requests that a [`mock_api_server`] received, as ("METHOD path", body).
-pub(super) type RequestLog = Arc<Mutex<Vec<(String, Value)>>>;
+pub(crate) type RequestLog = Arc<Mutex<Vec<(String, Value)>>>;
 
 /// Creates a mock API server that serves `objects` by path and accepts every write. To mock a watch that
 /// starts at resourceVersion N, add an object at `PATH?watch=N`.
-pub(super) fn mock_api_server(objects: Vec<(&'static str, Value)>) -> (Client, RequestLog) {
+pub(crate) fn mock_api_server(objects: Vec<(&'static str, Value)>) -> (Client, RequestLog) {
     mock_api_server_rejecting(objects, Vec::new())
 }
 
 /// Like [`mock_api_server`], but writes to the `rejected` paths fail with the given status code.
-pub(super) fn mock_api_server_rejecting(
+pub(crate) fn mock_api_server_rejecting(
     objects: Vec<(&'static str, Value)>,
     rejected: Vec<(&'static str, u16)>,
 ) -> (Client, RequestLog) {

@@ -18,8 +18,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::live;
 use crate::{
+    controller::live,
     errors::format_error,
     index::Index,
     sidecars,

@@ -136,7 +136,7 @@ mod in_browser {
     use prometheus_client::metrics::gauge::Gauge;
 
     use super::*;
-    use crate::controller::status_page::StatusPage;
+    use crate::status_page::StatusPage;
 
     #[tokio::test]
     async fn graph_is_readable() {

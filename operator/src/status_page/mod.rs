@@ -1,6 +1,8 @@
 //! An HTML overview of all policies, for administrators who manage many. It is rendered from the watch
 //! caches, so every replica can serve it. Each problem links to its remedy.
 
+pub(crate) mod service_graph;
+
 use std::{sync::Arc, time::Duration};
 
 use axum::{Router, response::IntoResponse, routing::get};
@@ -15,12 +17,12 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 use top_view::document::{self, render_document};
 
-use super::{
-    conditions::pluralize,
-    pod_counts::{self, DriftedPod, PodDrift},
-    service_graph::ServiceGraph,
-};
+use self::service_graph::ServiceGraph;
 use crate::{
+    controller::{
+        conditions::pluralize,
+        pod_counts::{self, DriftedPod, PodDrift},
+    },
     index::{ConfigSyncState, Index, ObjectKey, PolicyInfo},
     inject::InjectSettings,
 };
