@@ -17,7 +17,7 @@ use super::{
     HopChain, Socket as Connected, Stream,
     connect_tcp::connect_tcp,
     hop_chain::ConnectionSource,
-    mesh::{TunnelCall, TunnelPeer, TunnelProtocol},
+    mesh::{TunnelCall, TunnelProtocol, TunnelRoute},
     tls::TlsPeer,
 };
 
@@ -43,7 +43,7 @@ pub struct ConnectTarget<'a> {
     /// The listeners that the connection has already passed through, for loop detection.
     pub hops: Option<&'a Arc<HopChain>>,
     /// Set if the server may have to be reached through a mesh tunnel.
-    pub tunnel: Option<&'a Arc<TunnelPeer>>,
+    pub tunnel: Option<TunnelRoute<'a>>,
 }
 
 impl<'a> ConnectTarget<'a> {
@@ -67,7 +67,8 @@ impl<'a> ConnectTarget<'a> {
 
 /// Connects to a server, over TLS if configured. Fails with [`io::ErrorKind::TimedOut`] if the server does
 /// not respond within `limit`. [Keepalive](Connected::enable_keepalive) is not enabled.
-/// \n`alpn` lists the protocols to offer, in order of preference. `preface` is sent first, before any TLS
+///
+/// `alpn` lists the protocols to offer, in order of preference. `preface` is sent first, before any TLS
 /// handshake.
 pub async fn connect(
     target: ConnectTarget<'_>,
@@ -90,13 +91,13 @@ pub async fn connect(
     };
     let mut socket = match target.tunnel {
         None => connect_directly().await?,
-        Some(peer) => {
-            // Only HTTP clients offer ALPN protocols. Their own TLS hides the requests from the peer's sidecar.
-            let counted_as = if alpn.is_empty() { EdgeProtocol::Tcp } else { EdgeProtocol::Http };
-            let is_visible_http = counted_as == EdgeProtocol::Http && target.tls.is_none();
+        Some(route) => {
+            // The caller's own TLS hides the requests from the peer's sidecar.
+            let is_visible_http = route.protocol == EdgeProtocol::Http && target.tls.is_none();
             let protocol = if is_visible_http { TunnelProtocol::Http } else { TunnelProtocol::Opaque };
-            let call = TunnelCall { port: target.port(), protocol, counted_as: Some(counted_as), deadline };
-            Box::pin(peer.connect(call, connect_directly)).await?
+            let call =
+                TunnelCall { port: target.port(), protocol, counted_as: Some(route.protocol), deadline };
+            Box::pin(route.peer.connect(call, connect_directly)).await?
         }
     };
     if !preface.is_empty() {
@@ -123,7 +124,7 @@ pub async fn probe_half_open(target: ConnectTarget<'_>, limit: Duration) -> io::
         TunnelCall { port: target.port(), protocol: TunnelProtocol::Probe, counted_as: None, deadline };
     let socket = match target.tunnel {
         None => connect_directly().await?,
-        Some(peer) => Box::pin(peer.connect(call, connect_directly)).await?,
+        Some(route) => Box::pin(route.peer.connect(call, connect_directly)).await?,
     };
     match socket {
         Connected::Tcp(stream) => SockRef::from(&stream).set_linger(Some(Duration::ZERO)),

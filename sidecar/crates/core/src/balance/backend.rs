@@ -14,10 +14,12 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use crds::{config::BackendProtocol, units::Address};
+use crds::{config::BackendProtocol, mesh::EdgeProtocol, units::Address};
 use parking_lot::Mutex;
 use sidecar_net::{
-    ConnectTarget, HopChain, ListenerEndpoint, is_local_address, mesh::TunnelPeer, tls::TlsPeer,
+    ConnectTarget, HopChain, ListenerEndpoint, is_local_address,
+    mesh::{TunnelPeer, TunnelRoute},
+    tls::TlsPeer,
 };
 use tokio::{sync::Notify, time::timeout};
 
@@ -179,20 +181,24 @@ impl<D: Default> Backend<D> {
 }
 
 impl<D> Backend<D> {
-    /// Returns the addresses and TLS settings to connect with.
-    pub fn target(&self) -> ConnectTarget<'_> {
+    /// Returns the addresses and TLS settings for a connection that carries `protocol`.
+    pub fn target(&self, protocol: EdgeProtocol) -> ConnectTarget<'_> {
         let alternate_addresses = self.alternate_addresses.as_deref().unwrap_or_default();
         ConnectTarget {
             alternate_addresses,
-            tunnel: self.tunnel.as_ref(),
+            tunnel: self.tunnel.as_ref().map(|peer| TunnelRoute { peer, protocol }),
             ..ConnectTarget::new(&self.address, self.tls.as_ref())
         }
     }
 
     /// Like [`target`](Self::target), for a connection that has already passed through the listeners in
     /// `hops`.
-    pub fn target_with_hops<'a>(&'a self, hops: &'a Arc<HopChain>) -> ConnectTarget<'a> {
-        ConnectTarget { hops: self.is_on_this_host.then_some(hops), ..self.target() }
+    pub fn target_with_hops<'a>(
+        &'a self,
+        protocol: EdgeProtocol,
+        hops: &'a Arc<HopChain>,
+    ) -> ConnectTarget<'a> {
+        ConnectTarget { hops: self.is_on_this_host.then_some(hops), ..self.target(protocol) }
     }
 
     /// Returns `true` if the backend could be one of this process's listeners.

@@ -9,11 +9,11 @@ use std::{
     },
 };
 
-use crds::{config::BackendProtocol, units::Address};
+use crds::{config::BackendProtocol, mesh::EdgeProtocol, units::Address};
 use parking_lot::{Mutex, MutexGuard};
 use sidecar_net::{
     ConnectTarget,
-    mesh::{TunnelPeer, TunnelTarget},
+    mesh::{TunnelRoute, TunnelTarget},
     probe_half_open,
     tls::{TlsClient, TlsPeer},
 };
@@ -137,6 +137,9 @@ impl CheckKey {
                 .flat_map(|alternates| alternates.iter())
                 .map(|other| self.with_check_port(other))
                 .collect();
+            // Only the backends of HTTP listeners have a protocol.
+            let protocol = if self.protocol.is_some() { EdgeProtocol::Http } else { EdgeProtocol::Tcp };
+            let tunnel = tunnel.as_ref().map(|peer| TunnelRoute { peer, protocol });
             let check = || async {
                 let started = Instant::now();
                 let is_http_probe = matches!(probe, Probe::Http(_));
@@ -144,16 +147,14 @@ impl CheckKey {
                     alternate_addresses: &alternates,
                     direct_tls: is_http_probe,
                     host: self.host.as_deref(),
-                    tunnel: tunnel.as_ref(),
+                    tunnel,
                     ..ConnectTarget::new(&address, peer.as_ref())
                 };
                 let outcome = match probe
                     .check(target, self.protocol, &config.connection_preface, config.timeout)
                     .await
                 {
-                    Err(ProbeError::Refused) => {
-                        Err(self.diagnose_refused_connection(&address, tunnel.as_ref()).await)
-                    }
+                    Err(ProbeError::Refused) => Err(self.diagnose_refused_connection(&address, tunnel).await),
                     outcome => outcome,
                 };
                 let get = if let Probe::Http(get) = &probe { Some(get) } else { None };
@@ -169,7 +170,7 @@ impl CheckKey {
     async fn diagnose_refused_connection(
         &self,
         check_address: &Address,
-        tunnel: Option<&Arc<TunnelPeer>>,
+        tunnel: Option<TunnelRoute<'_>>,
     ) -> ProbeError {
         let config = &self.config;
         let is_same_transport = matches!(config.probe, Probe::Udp(_)) == config.backend_uses_udp;

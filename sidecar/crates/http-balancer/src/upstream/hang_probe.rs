@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use crds::config::BackendProtocol;
+use crds::{config::BackendProtocol, mesh::EdgeProtocol};
 use http::{Request, Version, header};
 use http_body_util::Full;
 use sidecar_core::{
@@ -139,7 +139,7 @@ impl ProbeTarget {
     /// handlers. Any reaction shows that the server is running, even an error or a closed connection.
     async fn send_options(&self) -> Result<(), Liveness> {
         use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
-        let target = self.backend.target_with_hops(&self.hops);
+        let target = self.backend.target_with_hops(EdgeProtocol::Http, &self.hops);
         let stream =
             match net::connect(target, net::alpn_protocols(Some(self.protocol)), &[], PROBE_TIMEOUT).await {
                 Ok(stream) => stream,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use crds::config::BackendProtocol;
+use crds::{config::BackendProtocol, mesh::EdgeProtocol};
 use futures::FutureExt;
 use sidecar_core::balance::{AttemptOutcome, Backend, OpenConnectionGuard};
 use sidecar_net as net;
@@ -345,8 +345,8 @@ impl ConnectionPool {
         };
         let started = Instant::now();
         let offered = net::alpn_protocols(Some(protocol));
-        let connected =
-            net::connect(self.backend.target_with_hops(&self.hop_chain), offered, &[], connect_timeout).await;
+        let target = self.backend.target_with_hops(EdgeProtocol::Http, &self.hop_chain);
+        let connected = net::connect(target, offered, &[], connect_timeout).await;
         let opened = connected.and_then(|stream| {
             stream.socket().enable_keepalive(&Keepalive::default())?;
             let negotiated = net::negotiated_protocol(&stream, protocol)?;

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use crds::mesh::EdgeProtocol;
 use parking_lot::{Mutex, MutexGuard};
 use sidecar_core::balance::Backend;
 use sidecar_net as net;
@@ -142,7 +143,7 @@ pub(super) async fn forward_cancel_request(
 ) -> io::Result<()> {
     // Ignore the backend's connection limit, because canceling a query may free a connection.
     let in_flight = backend.start_request();
-    let mut server = net::connect(backend.target(), &[], preface, timeout).await?;
+    let mut server = net::connect(backend.target(EdgeProtocol::Tcp), &[], preface, timeout).await?;
     in_flight.backend().metrics.record_connect();
     let deadline = Instant::now() + timeout;
     timeout_at(deadline, async {

@@ -6,6 +6,7 @@
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
+use crds::mesh::EdgeProtocol;
 use futures::{StreamExt, stream::FuturesUnordered};
 use sidecar_core::balance::{
     AttemptFailure, AttemptLog, AttemptOutcome, AttemptRules, Backend, BackendPicker, InFlightGuard,
@@ -346,8 +347,8 @@ async fn connect_backend(
     settings: &ConnectionSettings,
 ) -> io::Result<(Stream, Option<u8>)> {
     let deadline = Instant::now() + settings.connect_timeout;
-    let mut stream =
-        net::connect(backend.target_with_hops(hops), &[], preface, settings.connect_timeout).await?;
+    let target = backend.target_with_hops(EdgeProtocol::Tcp, hops);
+    let mut stream = net::connect(target, &[], preface, settings.connect_timeout).await?;
     stream.socket().set_user_timeout(&settings.keepalive)?;
     if !requests_tls {
         return Ok((stream, None));

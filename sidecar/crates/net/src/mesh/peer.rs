@@ -53,6 +53,13 @@ enum PeerState {
     Plaintext { reason: EdgeTransport, retry_at: Instant, backoff: Duration },
 }
 
+/// The tunnel that a connection takes, and what the connection carries.
+#[derive(Debug, Clone, Copy)]
+pub struct TunnelRoute<'a> {
+    pub peer: &'a Arc<TunnelPeer>,
+    pub protocol: EdgeProtocol,
+}
+
 /// The purpose of one connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TunnelCall {
