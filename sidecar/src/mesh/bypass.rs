@@ -30,6 +30,15 @@ struct SocketEntry {
     state: u8,
 }
 
+impl SocketEntry {
+    /// A connection that is redirected to a listener arrives on loopback, but comes from the pod's IP.
+    fn leaves_pod(&self) -> bool {
+        let local = self.local.ip();
+        let remote = self.remote.ip();
+        !local.is_loopback() && !remote.is_loopback() && local != remote
+    }
+}
+
 /// Returns one key for each connection that bypasses the sidecar.
 pub(super) async fn sample(state: &Arc<MeshState>) -> Vec<EdgeKey> {
     let state = Arc::clone(state);
@@ -52,20 +61,17 @@ fn find_bypassed(state: &MeshState, sockets: &[SocketEntry]) -> Vec<EdgeKey> {
         protocol: EdgeProtocol::Tcp,
         transport: EdgeTransport::Bypassed,
     };
-    let leaves_pod =
-        |socket: &&SocketEntry| !socket.remote.ip().is_loopback() && socket.remote.ip() != socket.local.ip();
-    let edges =
-        sockets.iter().filter(leaves_pod).filter_map(|SocketEntry { local, remote, state: tcp_state }| {
-            // Closed inbound connections are left out, because most of them are the kubelet's probes.
-            if *tcp_state == ESTABLISHED && plaintext_ports.contains(&local.port()) {
-                return Some(edge(Direction::Inbound, remote.ip().to_string(), String::new(), local.port()));
-            }
-            // A redirected socket still shows the cluster IP, although it leads to the sidecar.
-            let is_direct =
-                !state.options.capture.redirects() && [ESTABLISHED, TIME_WAIT].contains(tcp_state);
-            let (target, _) = directory.find_service(*remote).filter(|_| is_direct)?;
-            Some(edge(Direction::Outbound, String::new(), target.service.to_string(), target.port))
-        });
+    let external = sockets.iter().filter(|socket| socket.leaves_pod());
+    let edges = external.filter_map(|SocketEntry { local, remote, state: tcp_state }| {
+        // Closed inbound connections are left out, because most of them are the kubelet's probes.
+        if *tcp_state == ESTABLISHED && plaintext_ports.contains(&local.port()) {
+            return Some(edge(Direction::Inbound, remote.ip().to_string(), String::new(), local.port()));
+        }
+        // A redirected socket still shows the cluster IP, although it leads to the sidecar.
+        let is_direct = !state.options.capture.redirects() && [ESTABLISHED, TIME_WAIT].contains(tcp_state);
+        let (target, _) = directory.find_service(*remote).filter(|_| is_direct)?;
+        Some(edge(Direction::Outbound, String::new(), target.service.to_string(), target.port))
+    });
     edges.collect()
 }
 
@@ -99,6 +105,23 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
+
+    #[test]
+    fn redirected_connection_stays_in_pod() {
+        for (local, remote, leaves_pod) in [
+            ("127.0.0.1:15480", "10.0.0.1:40000", false),
+            ("[::1]:15480", "[fd00::1]:40000", false),
+            ("10.0.0.1:8080", "10.0.0.1:40000", false),
+            ("10.0.0.1:8080", "10.0.0.2:40000", true),
+        ] {
+            let socket = SocketEntry {
+                local: local.parse().unwrap(),
+                remote: remote.parse().unwrap(),
+                state: ESTABLISHED,
+            };
+            assert_eq!(socket.leaves_pod(), leaves_pod, "{socket:?}");
+        }
+    }
 
     #[test]
     fn reads_sockets_from_kernel() {
