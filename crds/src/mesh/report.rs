@@ -30,6 +30,9 @@ pub struct MeshReport {
     pub seconds: f64,
     /// The edges that had traffic or an open connection during the period.
     pub edges: Vec<Edge>,
+    /// The inbound tunnels that their callers labeled as health checks. They do not count as calls.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub health_checks: Vec<EdgeKey>,
 }
 
 /// The recent traffic between this pod and one peer.

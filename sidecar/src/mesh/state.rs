@@ -114,6 +114,7 @@ impl MeshState {
             account: self.server.account().map(|account| account.to_string()),
             seconds: period.as_secs_f64(),
             edges,
+            health_checks: self.edges.health_checks(),
         }
     }
 

@@ -13,7 +13,7 @@ use crds::{
 use serde_json::json;
 
 use super::{Selection, TrafficError, TrafficView};
-use crate::traffic::Peer;
+use crate::traffic::{MeshEdge, Peer};
 
 /// The calls to the pods of one namespace.
 #[derive(Default)]
@@ -37,7 +37,9 @@ pub(super) fn print_rules(view: &TrafficView, mut out: impl Write) -> Result<(),
             let calls = namespaces.entry(namespace).or_default();
             let is_exact = |name: &&str| name.parse::<AccountPattern>().is_ok() && !name.ends_with('*');
             if let Some(from) = edge.from.account.as_deref().filter(is_exact) {
-                calls.ports.entry((to, from)).or_default().insert(edge.port);
+                let ports = calls.ports.entry((to, from)).or_default();
+                ports.insert(edge.port);
+                ports.extend(health_check_ports(view, edge, callee));
             }
             let remark = match (edge.transport, edge.fails_in_strict) {
                 (EdgeTransport::Tls, Some(true)) => "is denied by the current rules, and admitted by these",
@@ -67,6 +69,18 @@ pub(super) fn print_rules(view: &TrafficView, mut out: impl Write) -> Result<(),
         calls.write_patch(&mut out)?;
     }
     Ok(())
+}
+
+/// Returns the ports on which the edge's caller checks the health of `callee`. They differ from the edge's port
+/// if its listener sets `health.port`.
+fn health_check_ports(view: &TrafficView, edge: &MeshEdge, callee: &Peer) -> impl Iterator<Item = u16> {
+    let pods = view.survey.pods.iter().filter(move |pod| pod.workload == *callee);
+    pods.flat_map(|pod| &pod.report)
+        .flat_map(|report| &report.health_checks)
+        .filter(|check| {
+            edge.from.account.as_ref() == Some(&check.peer) && edge.service.as_ref() == Some(&check.service)
+        })
+        .map(|check| check.port)
 }
 
 impl NamespaceCalls<'_> {

@@ -177,3 +177,18 @@ fn allow_rules_respect_schema_limits() {
     assert_eq!(sizes, [64, 36]);
     assert!(out.contains("to: [\"no\"]"), "{out}");
 }
+
+#[test]
+fn allow_rules_admit_health_port_only_for_callers() {
+    let mut survey = MeshSurvey::default();
+    survey.add_pod(pod("cart", 1, "Redirect"), Some(&[inbound("shop/web", "cart", json!({"requests": 1}))]));
+    let checks = ["shop/web", "shop/idle"].map(|caller| inbound(caller, "cart", json!({"port": 8081})));
+    survey.pods[0].report.as_mut().unwrap().health_checks = serde_json::from_value(json!(checks)).unwrap();
+    let edges = merge_edges(&survey);
+    let view =
+        TrafficView { home: None, scope: String::new(), selection: Selection::Everything, survey, edges };
+    let mut out = Vec::new();
+    allow::print_rules(&view, &mut out).unwrap();
+    let rules = parse_patch(&String::from_utf8(out).unwrap()).access.allow;
+    assert_eq!(json!(rules), json!([{"to": ["cart"], "from": ["shop/web"], "ports": [8080, 8081]}]));
+}

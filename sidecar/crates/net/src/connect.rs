@@ -60,6 +60,11 @@ impl<'a> ConnectTarget<'a> {
         }
     }
 
+    /// Keeps the connection out of the mesh's statistics.
+    pub fn for_health_check(self) -> Self {
+        Self { tunnel: self.tunnel.map(|route| TunnelRoute { is_health_check: true, ..route }), ..self }
+    }
+
     fn port(&self) -> u16 {
         self.address.ip().map_or(0, |address| address.port())
     }
@@ -95,8 +100,8 @@ pub async fn connect(
             // The caller's own TLS hides the requests from the peer's sidecar.
             let is_visible_http = route.protocol == EdgeProtocol::Http && target.tls.is_none();
             let protocol = if is_visible_http { TunnelProtocol::Http } else { TunnelProtocol::Opaque };
-            let call =
-                TunnelCall { port: target.port(), protocol, counted_as: Some(route.protocol), deadline };
+            let counted_as = (!route.is_health_check).then_some(route.protocol);
+            let call = TunnelCall { port: target.port(), protocol, counted_as, deadline };
             Box::pin(route.peer.connect(call, connect_directly)).await?
         }
     };

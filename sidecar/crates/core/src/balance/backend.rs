@@ -186,7 +186,7 @@ impl<D> Backend<D> {
         let alternate_addresses = self.alternate_addresses.as_deref().unwrap_or_default();
         ConnectTarget {
             alternate_addresses,
-            tunnel: self.tunnel.as_ref().map(|peer| TunnelRoute { peer, protocol }),
+            tunnel: self.tunnel.as_ref().map(|peer| TunnelRoute { peer, protocol, is_health_check: false }),
             ..ConnectTarget::new(&self.address, self.tls.as_ref())
         }
     }

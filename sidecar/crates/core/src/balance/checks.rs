@@ -139,7 +139,7 @@ impl CheckKey {
                 .collect();
             // Only the backends of HTTP listeners have a protocol.
             let protocol = if self.protocol.is_some() { EdgeProtocol::Http } else { EdgeProtocol::Tcp };
-            let tunnel = tunnel.as_ref().map(|peer| TunnelRoute { peer, protocol });
+            let tunnel = tunnel.as_ref().map(|peer| TunnelRoute { peer, protocol, is_health_check: true });
             let check = || async {
                 let started = Instant::now();
                 let is_http_probe = matches!(probe, Probe::Http(_));

@@ -139,7 +139,7 @@ impl ProbeTarget {
     /// handlers. Any reaction shows that the server is running, even an error or a closed connection.
     async fn send_options(&self) -> Result<(), Liveness> {
         use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
-        let target = self.backend.target_with_hops(EdgeProtocol::Http, &self.hops);
+        let target = self.backend.target_with_hops(EdgeProtocol::Http, &self.hops).for_health_check();
         let stream =
             match net::connect(target, net::alpn_protocols(Some(self.protocol)), &[], PROBE_TIMEOUT).await {
                 Ok(stream) => stream,

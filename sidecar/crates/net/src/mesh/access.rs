@@ -17,7 +17,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 
-use super::EdgeCounters;
+use super::{EdgeCounters, TunnelHeader};
 use crate::{
     limits::LogThrottle,
     tls::{Account, ClientPolicy, ClientPolicyId, PresentedCredentials},
@@ -29,6 +29,7 @@ pub struct Caller {
     pub(super) account: Account,
     client_id: Box<str>,
     port: u16,
+    is_health_check: bool,
     credentials: PresentedCredentials,
     edge: Arc<EdgeCounters>,
     is_denied: AtomicBool,
@@ -56,13 +57,14 @@ impl Caller {
     pub(super) fn new(
         account: Account,
         chain: &[CertificateDer<'static>],
-        port: u16,
+        header: &TunnelHeader,
         edge: Arc<EdgeCounters>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client_id: spiffe_id(&account.trust_domain, &account.namespace, &account.name).into(),
             account,
-            port,
+            port: header.port,
+            is_health_check: header.is_health_check,
             credentials: PresentedCredentials::new(Some(chain)),
             edge,
             is_denied: AtomicBool::new(false),
@@ -155,7 +157,8 @@ impl AccessControl {
         let is_denied = !rules.allows(&account.namespace, &account.name, &local.name, port);
         caller.is_denied.store(is_denied, Ordering::Relaxed);
         let is_rejected = is_denied && rules.mode == MeshMode::Strict;
-        if is_denied && self.log_throttle.should_log() {
+        // Every pod of a policy checks the backends of its listeners, including those that it never calls.
+        if is_denied && !caller.is_health_check && self.log_throttle.should_log() {
             let effect = if is_rejected { "rejecting the call" } else { "Strict mode would reject the call" };
             tracing::warn!("mesh.allow does not let {account} call {local} on port {port}; {effect}");
         }

@@ -32,6 +32,8 @@ pub struct EdgeTable(Mutex<TableState>);
 struct TableState {
     edges: HashMap<EdgeKey, TrackedEdge>,
     snapshot_times: VecDeque<Instant>,
+    /// The number of snapshots since each caller's latest health check.
+    health_checks: BTreeMap<EdgeKey, usize>,
 }
 
 #[derive(Debug, Default)]
@@ -77,6 +79,20 @@ impl EdgeTable {
         Arc::clone(&self.0.lock().entry(key).counters)
     }
 
+    /// Notes a health check. Returns counters that belong to no edge, because a check is not a call.
+    pub(super) fn record_health_check(&self, key: EdgeKey) -> Arc<EdgeCounters> {
+        let checks = &mut self.0.lock().health_checks;
+        if checks.len() < MAX_EDGES || checks.contains_key(&key) {
+            checks.insert(key, 0);
+        }
+        Arc::default()
+    }
+
+    /// Returns the health checks of the reporting period, sorted.
+    pub fn health_checks(&self) -> Vec<EdgeKey> {
+        self.0.lock().health_checks.keys().cloned().collect()
+    }
+
     /// Advances the reporting period. `bypassed` has the connections that currently bypass the sidecar.
     pub fn take_snapshot(&self, bypassed: Vec<EdgeKey>) {
         let mut state = self.0.lock();
@@ -87,6 +103,10 @@ impl EdgeTable {
             state.entry(key).counters.open_connections.fetch_add(1, Relaxed);
         }
         push_bounded(&mut state.snapshot_times, Instant::now());
+        state.health_checks.retain(|_, age| {
+            *age += 1;
+            *age < SNAPSHOT_COUNT
+        });
         state.edges.retain(|key, edge| {
             let current = edge.counters.totals(key.protocol);
             let is_idle = current.open_connections == 0
@@ -128,7 +148,11 @@ impl EdgeTable {
 
 impl Default for EdgeTable {
     fn default() -> Self {
-        Self(Mutex::new(TableState { edges: HashMap::new(), snapshot_times: [Instant::now()].into() }))
+        Self(Mutex::new(TableState {
+            edges: HashMap::new(),
+            snapshot_times: [Instant::now()].into(),
+            health_checks: BTreeMap::new(),
+        }))
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 const SERVICE_TLV: u8 = 0xE0;
 const PROTOCOL_TLV: u8 = 0xE1;
 const POD_UID_TLV: u8 = 0xE2;
+const HEALTH_CHECK_TLV: u8 = 0xE3;
 /// Length of the signature, command, address family and payload length.
 const FIXED_LEN: usize = 16;
 const MAX_PAYLOAD_LEN: usize = 1024;
@@ -28,6 +29,8 @@ pub struct TunnelHeader {
     pub service: String,
     /// The UID of the pod that the client expects to reach.
     pub pod_uid: Option<String>,
+    /// Keeps the tunnel out of the statistics. This is the client's own claim, so it must never affect access.
+    pub is_health_check: bool,
 }
 
 /// What follows the reply.
@@ -55,10 +58,13 @@ impl TunnelHeader {
         // The server takes both IP addresses from the socket, where they cannot be forged.
         let address = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         let command = v2::Version::Two | v2::Command::Proxy;
-        let builder =
+        let mut builder =
             v2::Builder::with_addresses(command, v2::Protocol::Stream, (address(0), address(self.port)))
                 .write_tlv(SERVICE_TLV, self.service.as_bytes())?
                 .write_tlv(PROTOCOL_TLV, &[self.protocol as u8])?;
+        if self.is_health_check {
+            builder = builder.write_tlv(HEALTH_CHECK_TLV, &[1])?;
+        }
         match &self.pod_uid {
             Some(uid) => builder.write_tlv(POD_UID_TLV, uid.as_bytes())?.build(),
             None => builder.build(),
@@ -89,8 +95,13 @@ impl TunnelHeader {
             v2::Addresses::IPv6(addresses) => addresses.destination_port,
             v2::Addresses::Unspecified | v2::Addresses::Unix(_) => return Err(malformed("it has no port")),
         };
-        let mut parsed =
-            Self { port, protocol: TunnelProtocol::Opaque, service: String::new(), pod_uid: None };
+        let mut parsed = Self {
+            port,
+            protocol: TunnelProtocol::Opaque,
+            service: String::new(),
+            pod_uid: None,
+            is_health_check: false,
+        };
         for tlv in header.tlvs() {
             let tlv = tlv.map_err(malformed)?;
             match (tlv.kind, &*tlv.value) {
@@ -100,9 +111,12 @@ impl TunnelHeader {
                 (PROTOCOL_TLV, [1]) => parsed.protocol = TunnelProtocol::Http,
                 (PROTOCOL_TLV, [2]) => parsed.protocol = TunnelProtocol::Probe,
                 (PROTOCOL_TLV, _) => return Err(malformed("its protocol is unknown")),
+                (HEALTH_CHECK_TLV, [1]) => parsed.is_health_check = true,
                 _ => {}
             }
         }
+        // Older sidecars do not label their probes.
+        parsed.is_health_check |= parsed.protocol == TunnelProtocol::Probe;
         Ok(parsed)
     }
 }

@@ -58,6 +58,8 @@ enum PeerState {
 pub struct TunnelRoute<'a> {
     pub peer: &'a Arc<TunnelPeer>,
     pub protocol: EdgeProtocol,
+    /// Neither sidecar counts a health check as a call.
+    pub is_health_check: bool,
 }
 
 /// The purpose of one connection.
@@ -66,7 +68,7 @@ pub(crate) struct TunnelCall {
     /// The application's port. A health check may use another one than the backend's.
     pub(crate) port: u16,
     pub(crate) protocol: TunnelProtocol,
-    /// How the connection's traffic is counted, or `None` for a probe.
+    /// How the connection's traffic is counted, or `None` for a health check.
     pub(crate) counted_as: Option<EdgeProtocol>,
     pub(crate) deadline: Instant,
 }
@@ -234,6 +236,7 @@ impl TunnelPeer {
             protocol: call.protocol,
             service: service.to_string(),
             pod_uid: pod_uid.as_deref().map(str::to_owned),
+            is_health_check: call.counted_as.is_none(),
         };
         let answered = self.client.open(address.ip(), &header, call.deadline, may_fall_back).await?;
         *self.state.lock() = PeerState::Confirmed;
@@ -258,7 +261,7 @@ impl TunnelPeer {
                     "{local} may not call {server} on port {port}: add it to mesh.allow in namespace {}",
                     server.namespace
                 );
-                if self.client.log_throttle.should_log() {
+                if call.counted_as.is_some() && self.client.log_throttle.should_log() {
                     tracing::warn!("{message}");
                 }
                 (io::ErrorKind::PermissionDenied, message)

@@ -98,16 +98,17 @@ impl TunnelServer {
         header: &TunnelHeader,
         protocol: EdgeProtocol,
     ) -> Result<Arc<Caller>, Arc<Caller>> {
-        let port = header.port;
-        let edge = self.edges.get(EdgeKey {
+        let key = EdgeKey {
             direction: Direction::Inbound,
             peer: account.to_string(),
             service: header.service.clone(),
-            port,
+            port: header.port,
             protocol,
             transport: EdgeTransport::Tls,
-        });
-        let caller = Caller::new(account.clone(), session.peer_certificates(), port, edge);
+        };
+        let edge =
+            if header.is_health_check { self.edges.record_health_check(key) } else { self.edges.get(key) };
+        let caller = Caller::new(account.clone(), session.peer_certificates(), header, edge);
         match self.account().is_some_and(|local| self.access.admit(&caller, &local)) {
             true => Ok(caller),
             false => Err(caller),
