@@ -18,7 +18,7 @@ spec:
         (
           sum by (namespace, pod, listener) (sidecar_http_backend_up) == 0
           or
-          sum by (namespace, pod, listener) (sidecar_http_connections) unless sum by (namespace, pod, listener) (sidecar_http_backend_up)
+          sum by (namespace, pod, listener) (sidecar_http_connections) unless sum by (namespace, pod, listener) (sidecar_http_backend_weight)
         )
         unless
         sum by (namespace, pod, listener) (rate(sidecar_http_requests_total{code="2xx"}[2m])) > 0

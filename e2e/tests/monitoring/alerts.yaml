@@ -6,6 +6,8 @@ tests:
   input_series:
   - {series: 'sidecar_http_backend_up{namespace="shop", pod="down", listener="web"}', values: 0+0x20}
   - {series: 'sidecar_http_connections{namespace="shop", pod="empty", listener="web"}', values: 0+0x20}
+  - {series: 'sidecar_http_connections{namespace="shop", pod="unchecked", listener="web"}', values: 0+0x20}
+  - {series: 'sidecar_http_backend_weight{namespace="shop", pod="unchecked", listener="web"}', values: 1+0x20}
   - {series: 'sidecar_http_backend_up{namespace="shop", pod="serving", listener="web"}', values: 0+0x20}
   - {series: 'sidecar_http_requests_total{namespace="shop", pod="serving", listener="web", code="2xx"}', values: 0+60x20}
   - {series: 'sidecar_http_backend_up{namespace="shop", pod="healthy", listener="web"}', values: 1+0x20}

@@ -120,6 +120,12 @@ impl AttemptLog {
         attempts.filter(|attempt| matches!(attempt.failure, ConnectFailed | ConnectTimedOut | Denied)).count()
     }
 
+    /// Returns the number of attempts on a site that the mesh has denied.
+    pub(super) fn denials(&self, site: &str) -> usize {
+        let attempts = self.attempts.iter().filter(|attempt| &*attempt.site == site);
+        attempts.filter(|attempt| attempt.failure == AttemptFailure::Denied).count()
+    }
+
     /// Returns the number of connection attempts that have timed out or still may, on one site or on all.
     pub(super) fn slow_connects(&self, site: Option<&str>) -> usize {
         use AttemptFailure::{ConnectTimedOut, Connecting};

@@ -51,7 +51,9 @@ impl BackendInfo {
             HealthStatus::Down(_) => BackendStatus::Down,
             _ if backend.is_ejected() => BackendStatus::Ejected,
             HealthStatus::Up => BackendStatus::Up,
-            HealthStatus::Unknown | HealthStatus::Pending => BackendStatus::Unknown,
+            HealthStatus::Unknown | HealthStatus::Pending | HealthStatus::Denied { .. } => {
+                BackendStatus::Unknown
+            }
         };
         Self {
             site: Arc::clone(&backend.site),

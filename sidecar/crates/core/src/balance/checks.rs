@@ -155,6 +155,11 @@ impl CheckKey {
                     .await
                 {
                     Err(ProbeError::Refused) => Err(self.diagnose_refused_connection(&address, tunnel).await),
+                    Err(ProbeError::Denied(error))
+                        if address != self.address && self.accepts_traffic(tunnel).await =>
+                    {
+                        Err(ProbeError::CheckPortDenied(error))
+                    }
                     outcome => outcome,
                 };
                 let get = if let Probe::Http(get) = &probe { Some(get) } else { None };
@@ -178,19 +183,21 @@ impl CheckKey {
             return ProbeError::Refused;
         }
         // A UDP traffic port cannot be tested by connecting, so report only the health-check port as refused.
-        if config.backend_uses_udp {
+        if config.backend_uses_udp || self.accepts_traffic(tunnel).await {
             return ProbeError::CheckPortRefused;
         }
+        ProbeError::Refused
+    }
+
+    /// Returns `true` if the traffic port accepts TCP connections from this pod.
+    async fn accepts_traffic(&self, tunnel: Option<TunnelRoute<'_>>) -> bool {
         let alternates = self.alternate_addresses.as_deref().unwrap_or_default();
         let target = ConnectTarget {
             alternate_addresses: alternates,
             tunnel,
             ..ConnectTarget::new(&self.address, None)
         };
-        match probe_half_open(target, config.timeout).await {
-            Ok(()) => ProbeError::CheckPortRefused,
-            Err(_) => ProbeError::Refused,
-        }
+        probe_half_open(target, self.config.timeout).await.is_ok()
     }
 
     fn effective_probe(&self) -> Probe {

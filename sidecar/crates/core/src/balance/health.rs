@@ -14,6 +14,11 @@ pub enum HealthStatus {
     Pending,
     Up,
     Down(DownReason),
+    /// The mesh's access rules deny the check, so the health is unknown. The backend is a last resort, which
+    /// tells clients of the denial, unless it must first show its replication role.
+    Denied {
+        needs_role: bool,
+    },
 }
 
 /// Why a backend is down.
@@ -51,6 +56,10 @@ impl HealthStatus {
         matches!(self, Self::Down(_))
     }
 
+    pub fn is_denied(self) -> bool {
+        matches!(self, Self::Denied { .. })
+    }
+
     pub(super) fn to_u8(self) -> u8 {
         match self {
             Self::Unknown => 0,
@@ -59,6 +68,8 @@ impl HealthStatus {
             Self::Down(DownReason::CheckFailed) => 3,
             Self::Pending => 4,
             Self::Down(DownReason::WrongRole) => 5,
+            Self::Denied { needs_role: false } => 6,
+            Self::Denied { needs_role: true } => 7,
         }
     }
 
@@ -69,6 +80,8 @@ impl HealthStatus {
             2 => Self::Down(DownReason::Refused),
             4 => Self::Pending,
             5 => Self::Down(DownReason::WrongRole),
+            6 => Self::Denied { needs_role: false },
+            7 => Self::Denied { needs_role: true },
             _ => Self::Down(DownReason::CheckFailed),
         }
     }
@@ -107,8 +120,10 @@ impl HealthTracker {
         thresholds: HealthThresholds,
     ) {
         match (self.status, outcome) {
-            (HealthStatus::Unknown | HealthStatus::Pending, Ok(())) => self.transition_to(HealthStatus::Up),
-            (HealthStatus::Unknown | HealthStatus::Pending, Err(reason)) => {
+            (HealthStatus::Unknown | HealthStatus::Pending | HealthStatus::Denied { .. }, Ok(())) => {
+                self.transition_to(HealthStatus::Up)
+            }
+            (HealthStatus::Unknown | HealthStatus::Pending | HealthStatus::Denied { .. }, Err(reason)) => {
                 self.transition_to(HealthStatus::Down(reason))
             }
             (HealthStatus::Up, Ok(())) => self.consecutive_opposite_results = 0,

@@ -23,6 +23,7 @@ static CHECK_SEQUENCE: AtomicU64 = AtomicU64::new(0);
 /// The result of one health check, before any threshold is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckResult {
+    /// The check found no fault.
     Passed = 0,
     /// The server is alive, but at its connection limit.
     ServerFull = 1,
@@ -34,7 +35,7 @@ pub enum CheckResult {
 impl CheckResult {
     pub(super) fn from_outcome(outcome: &Result<(), ProbeError>) -> Self {
         match outcome {
-            Ok(()) => Self::Passed,
+            Ok(()) | Err(ProbeError::Denied(_) | ProbeError::CheckPortDenied(_)) => Self::Passed,
             Err(error) if error.is_server_full() => Self::ServerFull,
             Err(ProbeError::Refused | ProbeError::CheckPortRefused | ProbeError::SocketNotFound) => {
                 Self::Refused

@@ -196,6 +196,9 @@ impl<D> TrackedBackend<D> {
         let has_recovered = previous.is_down() && current.is_usable();
         match (previous.is_down(), current.is_down()) {
             (false, true) => tracing::warn!(listener, %site, %backend, failure, "backend is down"),
+            _ if current.is_denied() => {
+                tracing::info!(listener, %site, %backend, failure, "backend cannot be checked");
+            }
             (true, false) => tracing::info!(listener, %site, %backend, "backend is up again"),
             _ => tracing::debug!(listener, %site, %backend, failure, "health check completed"),
         }

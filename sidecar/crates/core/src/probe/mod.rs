@@ -67,6 +67,12 @@ pub enum ProbeError {
     /// The health-check port refused the connection, but the traffic port did not.
     #[error("connection refused on the health check port")]
     CheckPortRefused,
+    /// The mesh's access rules do not admit this pod.
+    #[error("{0}")]
+    Denied(io::Error),
+    /// The mesh's access rules admit this pod to the traffic port, but not to the health-check port.
+    #[error("denied on the health check port: {0}")]
+    CheckPortDenied(io::Error),
     #[error("socket does not exist")]
     SocketNotFound,
     #[error("no reply within {} ms", .0.as_millis())]
@@ -167,6 +173,7 @@ impl Probe {
             io::ErrorKind::ConnectionRefused => ProbeError::Refused,
             io::ErrorKind::NotFound => ProbeError::SocketNotFound,
             io::ErrorKind::TimedOut => ProbeError::TimedOut(time_limit),
+            _ if net::mesh::is_denial(&error) => ProbeError::Denied(error),
             _ => ProbeError::Connect(error),
         };
         if *self == Self::Tcp && target.tls.is_none() && preface.is_empty() {

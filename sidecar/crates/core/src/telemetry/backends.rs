@@ -128,7 +128,7 @@ impl HealthMetrics {
             BackendMetric {
                 metric: &self.up,
                 value: |backend| match backend.health() {
-                    HealthStatus::Unknown | HealthStatus::Pending => None,
+                    HealthStatus::Unknown | HealthStatus::Pending | HealthStatus::Denied { .. } => None,
                     HealthStatus::Up => Some(MetricValue::Count(1)),
                     HealthStatus::Down(_) => Some(MetricValue::Count(0)),
                 },

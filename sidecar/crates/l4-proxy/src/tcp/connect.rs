@@ -176,6 +176,10 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
                     let registration = self.worker.register_connection(backend);
                     return Some(BackendConnection { stream, in_flight, registration, ssl_request_response });
                 }
+                Err(error) if net::mesh::is_denial(&error) => {
+                    backend.metrics.record_connect_failure();
+                    self.tried.log.record(backend, AttemptFailure::Denied);
+                }
                 Err(error) => {
                     self.record_failure(&in_flight, &error, elapsed);
                     let failure = if is_unreachable(&error) {

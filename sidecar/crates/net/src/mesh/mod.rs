@@ -23,7 +23,7 @@ pub use edges::{CallOutcome, EdgeCounters, EdgeTable, OpenEdgeGuard};
 pub use header::{TunnelHeader, TunnelProtocol, TunnelReply};
 pub use inspect::carries_http;
 pub(crate) use peer::TunnelCall;
-pub use peer::{TunnelPeer, TunnelRoute, TunnelTarget};
+pub use peer::{TunnelPeer, TunnelRoute, TunnelTarget, is_denial};
 pub use server::{TunnelRequest, TunnelServer};
 pub use tunnel::Tunnel;
 

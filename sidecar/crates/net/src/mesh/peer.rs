@@ -73,6 +73,15 @@ pub(crate) struct TunnelCall {
     pub(crate) deadline: Instant,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Denial(String);
+
+/// Returns `true` if the server's access rules rejected the connection, which says nothing about its health.
+pub fn is_denial(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<Denial>())
+}
+
 impl TunnelPeer {
     pub fn new(client: Arc<TunnelClient>, target: TunnelTarget) -> Arc<Self> {
         Arc::new(Self { client, target, state: Mutex::new(PeerState::Unknown), edge: ArcSwapOption::empty() })
@@ -264,7 +273,7 @@ impl TunnelPeer {
                 if call.counted_as.is_some() && self.client.log_throttle.should_log() {
                     tracing::warn!("{message}");
                 }
-                (io::ErrorKind::PermissionDenied, message)
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, Denial(message)));
             }
             TunnelReply::ApplicationDown => (
                 io::ErrorKind::ConnectionRefused,

@@ -168,17 +168,33 @@ pub(super) async fn run_check_loop<C: Future<Output = Result<(), ProbeError>>>(
         // Bypass the failure threshold if the server has the wrong role or if requests have also failed to
         // connect.
         let confirmed = subscribers.any_backend_has_connect_failure() || result == Err(DownReason::WrongRole);
-        if !server_full || result.is_ok() {
+        let needs_role = config.checks_replication_role();
+        let is_denied = match outcome {
+            Err(ProbeError::Denied(_)) => true,
+            // Without the role, calls that the rules admit cannot be served. That is an outage.
+            Err(ProbeError::CheckPortDenied(_)) => !needs_role,
+            _ => false,
+        };
+        if is_denied {
+            health = HealthTracker::new(HealthStatus::Denied { needs_role });
+        } else if !server_full || result.is_ok() {
             health.record_check(result, confirmed, config.thresholds);
         }
-        if result.is_ok() {
+        if result.is_ok() || is_denied {
             subscribers.clear_connect_failures();
         }
         let was_refused = matches!(outcome, Err(ProbeError::CheckPortRefused));
+        let is_only_check_denied = matches!(outcome, Err(ProbeError::CheckPortDenied(_)));
         let failure =
             outcome.err().filter(|_| !health.status().is_usable()).map(|failure| failure.to_string());
         let verdict = HealthVerdict { health: health.status(), check_error: failure };
         if reported.as_ref() != Some(&verdict) {
+            if is_denied && is_only_check_denied {
+                tracing::warn!(
+                    failure = verdict.check_error,
+                    "the mesh admits calls to a backend, but not its health checks"
+                );
+            }
             subscribers.report(verdict.clone()).await;
             reported = Some(verdict);
         }

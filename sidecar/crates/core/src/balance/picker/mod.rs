@@ -401,6 +401,7 @@ impl<D> BackendPicker<D> {
         };
         let mut ejected = None;
         let mut panicking = None;
+        let mut denied = None;
         for (priority, site) in states.iter().enumerate() {
             let first = picker.backends.len();
             picker.backends.extend(site.backend_snapshots.iter().map(|member| Arc::clone(&member.backend)));
@@ -454,6 +455,10 @@ impl<D> BackendPicker<D> {
                 let failed = HealthStatus::Down(DownReason::CheckFailed);
                 tier(&|member, _| member.health == failed && member.weight > 0).map(last_resort)
             };
+            let denied_tiers = || {
+                let denied = HealthStatus::Denied { needs_role: false };
+                tier(&|member, _| member.health == denied && member.weight > 0).map(last_resort)
+            };
             let is_failover_site = config.is_failover_site(&site.name);
             if !tiers.is_empty() {
                 let order = picker.sites_after_pending.as_mut().unwrap_or(&mut picker.failover_order);
@@ -467,13 +472,15 @@ impl<D> BackendPicker<D> {
             } else if config.has_site_routes {
                 // A route that names this site cannot fail over to another site. Give such routes the ejected
                 // or unhealthy backends as a last resort.
-                picker.sites.extend(ejected_tiers().or_else(|| panic_tiers().filter(|_| config.panic_mode)));
+                let failing = ejected_tiers().or_else(|| panic_tiers().filter(|_| config.panic_mode));
+                picker.sites.extend(failing.or_else(denied_tiers));
             }
             picker.append_unavailable_reasons(site);
             if !is_failover_site {
                 continue;
             }
             ejected = ejected.or_else(ejected_tiers);
+            denied = denied.or_else(denied_tiers);
             if !site.backend_snapshots.is_empty() {
                 panicking = panic_tiers();
             }
@@ -481,7 +488,7 @@ impl<D> BackendPicker<D> {
         if picker.failover_order.is_empty() && picker.sites_after_pending.is_none() {
             // No healthy backend is left, so use backends that may still work. Prefer ejected backends. If
             // there are none and panic mode is enabled, use the last site's unhealthy backends.
-            if let Some(last) = ejected.or_else(|| panicking.filter(|_| config.panic_mode)) {
+            if let Some(last) = ejected.or_else(|| panicking.filter(|_| config.panic_mode)).or(denied) {
                 picker.failover_order.push(picker.sites.len());
                 picker.sites.push(SiteTiers { is_available: true, ..last });
             }
@@ -507,6 +514,8 @@ impl<D> BackendPicker<D> {
                 _ => format!("{down} of {total} backends failed their last check: {failures}"),
             });
         }
+        let denied = site.backend_snapshots.iter().find(|member| member.health.is_denied());
+        reasons.extend(denied.and_then(|member| member.check_error.clone()));
         let pending =
             site.backend_snapshots.iter().filter(|member| member.health == HealthStatus::Pending).count();
         if pending > 0 {

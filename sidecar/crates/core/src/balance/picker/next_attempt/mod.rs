@@ -197,6 +197,7 @@ impl<D> SiteAttempts<'_, D> {
 
     fn is_within_limits(&self) -> bool {
         self.log.connect_failures(&self.site.name) < self.rules.max_connect_failures
+            && self.log.denials(&self.site.name) < MAX_CONNECT_FAILURES
             && self.log.slow_connects(Some(&self.site.name)) < self.rules.max_connect_timeouts
     }
 
