@@ -10,6 +10,7 @@ use std::{
 };
 
 use crds::{config::BackendProtocol, mesh::EdgeProtocol, units::Address};
+use http::StatusCode;
 use parking_lot::{Mutex, MutexGuard};
 use sidecar_net::{
     ConnectTarget,
@@ -150,10 +151,7 @@ impl CheckKey {
                     tunnel,
                     ..ConnectTarget::new(&address, peer.as_ref())
                 };
-                let outcome = match probe
-                    .check(target, self.protocol, &config.connection_preface, config.timeout)
-                    .await
-                {
+                let outcome = match self.run_probe(&probe, target).await {
                     Err(ProbeError::Refused) => Err(self.diagnose_refused_connection(&address, tunnel).await),
                     Err(ProbeError::Denied(error))
                         if address != self.address && self.accepts_traffic(tunnel).await =>
@@ -168,6 +166,24 @@ impl CheckKey {
             };
             check::run_check_loop(&subscribers, config, initial, check).await;
         }))
+    }
+
+    async fn run_probe(
+        &self,
+        probe: &Probe,
+        target: ConnectTarget<'_>,
+    ) -> Result<Option<StatusCode>, ProbeError> {
+        let config = &self.config;
+        let run = |target| probe.check(target, self.protocol, &config.connection_preface, config.timeout);
+        // UDP bypasses the mesh, so its backends need no sidecar. Their TCP checks use the tunnel only if the port
+        // is closed, as it is in a Strict pod.
+        if config.backend_uses_udp && target.tunnel.is_some() && !matches!(probe, Probe::Udp(_)) {
+            match run(ConnectTarget { tunnel: None, ..target }).await {
+                Err(ProbeError::Refused) => {}
+                outcome => return outcome,
+            }
+        }
+        run(target).await
     }
 
     /// Determines whether only the health-check port refuses connections, or the traffic port does too. Panic

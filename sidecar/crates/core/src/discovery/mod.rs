@@ -110,7 +110,7 @@ impl Discovery {
         Self { locality, ..self }
     }
 
-    /// Makes the HTTP and TCP listeners reach the Services of the mesh through `tunnels`.
+    /// Makes the listeners' TCP connections reach the Services of the mesh through `tunnels`.
     pub fn with_tunnels(self, tunnels: Option<Arc<TunnelClient>>) -> Self {
         Self { tunnels, ..self }
     }
@@ -127,8 +127,7 @@ impl Discovery {
         listener: &ListenerEndpoint,
         sources: &[WeightedSource],
     ) -> BackendSetReceiver {
-        let tunnels = self.tunnels.clone().filter(|_| !listener.is_udp);
-        let discovered = self.subscribe_with_tunnels(sources, tunnels, None);
+        let discovered = self.subscribe_with_tunnels(sources, self.tunnels.clone(), None);
         self.loop_filter.filter(listener, discovered, &self.tasks)
     }
 
