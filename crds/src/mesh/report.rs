@@ -102,10 +102,10 @@ pub struct EdgeStats {
     /// Completed requests, or attempted connections for TCP.
     pub requests: u64,
     /// Requests that ended with a 5xx status, a gRPC status that maps to one, or no response. For TCP, the
-    /// connections that could not be established.
+    /// connections that could not be established. Calls that the mesh rejected are included.
     pub failures: u64,
-    /// Inbound calls that `allow` does not admit. They were rejected in Strict mode and served in Permissive
-    /// mode. Both are included in `requests`.
+    /// Calls that `allow` does not admit. They were rejected in Strict mode and served in Permissive mode. Both
+    /// are included in `requests`, but the caller knows only of the rejected ones.
     pub denied: u64,
     /// For `Bypassed`, the highest number that a sample found.
     pub open_connections: u64,

@@ -1,12 +1,15 @@
 //! Merges reports into edges between workloads, counting each call once.
 //!
 //! Both sidecars report a call over mutual TLS. The caller's report is preferred, because it names the
-//! workload and includes the calls that never arrived. The callee's report adds the denials, and stands in
-//! for callers that did not report.
+//! workload and includes the calls that never arrived. The callee's report adds the denials of
+//! Permissive mode, and stands in for callers that did not report.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use crds::mesh::{Direction, EdgeKey, EdgeTransport};
+use crds::{
+    mesh::{Direction, EdgeKey, EdgeTransport},
+    settings::MeshMode,
+};
 use serde::Serialize;
 
 use super::{MeshSurvey, Peer, SurveyedPod, TrafficCounters, TrafficSummary, survey::parse_address};
@@ -204,19 +207,27 @@ impl<'a> EdgeMerger<'a> {
     fn reconcile_sides(&self, link: &Link, reports: LinkReports<'a>) -> BTreeMap<Peer, Observation<'a>> {
         let LinkReports { mut by_caller, inbound } = reports;
         let Some(inbound) = inbound else { return by_caller };
-        let mut calls = by_caller.values().fold(0, |sum, seen| seen.counters.calls().saturating_add(sum));
+        let calls = by_caller.values().fold(0, |sum, seen| seen.counters.calls().saturating_add(sum));
         let callers = self.pods_by_account.get(link.caller_account.as_str());
         let is_incomplete = callers.is_none_or(|pods| pods.iter().any(|pod| pod.report.is_none()));
         if by_caller.is_empty() || is_incomplete && inbound.counters.calls() > calls {
             return BTreeMap::from([(self.name_account(&link.caller_account), inbound)]);
         }
+        let rejected = by_caller.values().fold(0, |sum, seen| seen.counters.denied.saturating_add(sum));
+        let mut calls = calls.saturating_sub(rejected);
+        // Each pod that a call tries rejects it again, so the callers' count is preferred. Older sidecars have none.
+        let mut denied = match rejected {
+            0 => inbound.counters.denied,
+            _ => inbound.counters.denied.saturating_sub(inbound.counters.failed_calls()).min(calls),
+        };
         // The rules treat the workloads of one account alike, so its denials are split by their share of calls.
-        let mut denied = inbound.counters.denied;
         for Observation { counters, callee_pods, .. } in by_caller.values_mut() {
-            let share = (u128::from(denied) * u128::from(counters.calls())).checked_div(calls.into());
-            counters.denied = share.and_then(|share| share.try_into().ok()).unwrap_or(denied).min(denied);
-            denied -= counters.denied;
-            calls = calls.saturating_sub(counters.calls());
+            let served = counters.calls().saturating_sub(counters.denied);
+            let share = (u128::from(denied) * u128::from(served)).checked_div(calls.into());
+            let share = share.and_then(|share| share.try_into().ok()).unwrap_or(denied).min(denied);
+            counters.denied = counters.denied.saturating_add(share);
+            denied -= share;
+            calls = calls.saturating_sub(served);
             callee_pods.extend(&inbound.callee_pods);
         }
         by_caller
@@ -239,7 +250,7 @@ impl<'a> EdgeMerger<'a> {
     }
 
     fn build_edge(&self, link: &Link, from: Peer, observation: Observation<'a>) -> MeshEdge {
-        let Observation { counters, caller_pods, callee_pods: mut callees } = observation;
+        let Observation { mut counters, caller_pods, callee_pods: mut callees } = observation;
         let is_seen_by_callee = !callees.is_empty();
         if let Some(service) = link.service.as_ref().filter(|_| !is_seen_by_callee) {
             callees = self.survey.service_pods(service);
@@ -252,10 +263,19 @@ impl<'a> EdgeMerger<'a> {
         if to.is_empty() && !link.callee_account.is_empty() {
             to.insert(self.name_account(&link.callee_account));
         }
+        // Only the callee counts the denials of Permissive mode. Without its report, they follow from its rules.
+        let serves_despite_denial = |pod: &&SurveyedPod| {
+            pod.report.is_none()
+                && pod.access().is_some_and(|access| access.mode == MeshMode::Permissive)
+                && is_denied(link, pod) == Some(true)
+        };
+        if !callees.is_empty() && callees.iter().all(serves_despite_denial) {
+            counters.denied = counters.calls();
+        }
         let fails_in_strict = match link.transport {
             // The current rules are more accurate than the denials, which can predate them.
             EdgeTransport::Tls => any_callee(&callees, |pod| is_denied(link, pod))
-                .or(is_seen_by_callee.then_some(counters.denied > 0)),
+                .or((is_seen_by_callee || counters.denied > 0).then_some(counters.denied > 0)),
             EdgeTransport::Bypassed => any_callee(&callees, |pod| is_filtered(&from, link.port, pod)),
             _ => Some(true),
         };

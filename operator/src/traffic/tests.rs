@@ -68,6 +68,27 @@ fn splits_denials_of_shared_account() {
 }
 
 #[test]
+fn denials_agree_with_and_without_callee_reports() {
+    let rejected = json!({"requests": 30, "failures": 30, "denied": 30});
+    for (mode, sent, received, success) in [
+        ("Strict", &rejected, &rejected, "0.00%"),
+        ("Permissive", &json!({"requests": 30}), &json!({"requests": 15, "denied": 15}), "100.00%"),
+    ] {
+        for report in [Some(&[inbound("shop/web", "cart", received.clone())][..]), None] {
+            let mut survey = MeshSurvey::default();
+            survey.add_pod(pod("web", 1, "Redirect"), Some(&[outbound("cart", sent.clone())]));
+            (2..4).for_each(|host| survey.add_pod(pod("cart", host, "Redirect"), report));
+            survey.set_mesh(&json!({"mode": mode, "allow": [{"to": ["cart"], "from": []}]}));
+            assert_eq!(
+                describe(&survey),
+                ["deploy/web > deploy/cart:8080 mTLS, 30 requests, 30 denied, fails"]
+            );
+            assert_eq!(merge_edges(&survey)[0].traffic.format_success(), success);
+        }
+    }
+}
+
+#[test]
 fn plaintext_seen_by_both_sides_is_one_edge() {
     let mut survey = MeshSurvey::default();
     let sent = [

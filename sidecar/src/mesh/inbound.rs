@@ -79,7 +79,7 @@ async fn open(
     {
         Ok(caller) => caller,
         Err(caller) => {
-            record(&caller, false);
+            record(&caller, true);
             return request.finish(TunnelReply::Denied).await.map(|()| None);
         }
     };

@@ -23,10 +23,10 @@ crds::metrics! {
         "HTTP requests and TCP connections of the mesh, counted by both the caller and the callee",
         "To find plaintext: any `transport` other than `Tls` and `NoBackend`";
     FAILURES: Counter = "sidecar_mesh_failures", LABELS,
-        "Requests that ended with a server error or without a response, and connections that could not be opened",
+        "Requests that the mesh rejected or that ended with a server error or without a response, and connections that could not be opened",
         "Always: divide by `sidecar_mesh_requests_total` for the error rate";
     DENIED: Counter = "sidecar_mesh_denied", LABELS,
-        "Inbound calls that `mesh.allow` does not admit, including those that Permissive mode served",
+        "Calls that `mesh.allow` does not admit; only the callee counts those that Permissive mode served",
         "Before switching to Strict mode, which rejects these calls";
     OPEN_CONNECTIONS: Gauge = "sidecar_mesh_open_connections", LABELS,
         "Open tunnels and plaintext TCP connections",

@@ -27,7 +27,10 @@ pub(super) fn record(
     match (&*context.backend.borrow(), &filters.unsent_mesh_edge) {
         (Some(selected), _) => {
             if let Some(peer) = &selected.backend().tunnel {
-                peer.record(EdgeProtocol::Http, &outcome());
+                let mut outcome = outcome();
+                // Once a backend has been chosen, only the mesh can forbid the request.
+                outcome.has_failed |= context.failure_cause.get() == Some("Forbidden");
+                peer.record(EdgeProtocol::Http, &outcome);
             }
         }
         (None, Some(edge)) => edge.record(&outcome()),

@@ -121,6 +121,12 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         }
         loop {
             let first = self.wait_for_backend(client).await;
+            if first.is_err() && self.tried.last.is_none() {
+                // A backend whose role check is denied gets no attempt, but it has still denied this client.
+                let picker = self.worker.picker();
+                self.tried.last =
+                    picker.backends.iter().find(|backend| backend.health().is_denied()).cloned();
+            }
             let first = first
                 .map_err(|cause| if self.tried.attempts == 0 { cause } else { FailureCause::Connect })?;
             if let Some(connection) = self.race(first).await {

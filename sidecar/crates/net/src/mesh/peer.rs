@@ -44,6 +44,8 @@ pub struct TunnelPeer {
     state: Mutex<PeerState>,
     /// The edge of the latest connection.
     edge: ArcSwapOption<EdgeCounters>,
+    /// The server's account, if its rules rejected the latest tunnel to the backend's port.
+    denied_by: ArcSwapOption<String>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -84,7 +86,13 @@ pub fn is_denial(error: &io::Error) -> bool {
 
 impl TunnelPeer {
     pub fn new(client: Arc<TunnelClient>, target: TunnelTarget) -> Arc<Self> {
-        Arc::new(Self { client, target, state: Mutex::new(PeerState::Unknown), edge: ArcSwapOption::empty() })
+        Arc::new(Self {
+            client,
+            target,
+            state: Mutex::new(PeerState::Unknown),
+            edge: ArcSwapOption::empty(),
+            denied_by: ArcSwapOption::empty(),
+        })
     }
 
     pub fn target(&self) -> &TunnelTarget {
@@ -101,8 +109,15 @@ impl TunnelPeer {
         !self.is_meshed() || self.may_fall_back() && self.plaintext_reason().is_some()
     }
 
-    /// Counts a request or a connection on the edge of the latest connection.
+    /// Counts a request or a connection on the edge of the latest connection. A failure counts as denied while
+    /// the backend rejects this pod.
     pub fn record(&self, protocol: EdgeProtocol, outcome: &CallOutcome<'_>) {
+        if outcome.has_failed
+            && let Some(server) = self.denied_by.load_full()
+        {
+            let edge = self.find_edge(protocol, EdgeTransport::Tls, server.to_string());
+            return edge.record(&CallOutcome { is_denied: true, ..*outcome });
+        }
         match &*self.edge.load() {
             Some(edge) => edge.record(outcome),
             None if outcome.has_failed && self.is_meshed() => {
@@ -148,6 +163,7 @@ impl TunnelPeer {
     ) -> io::Result<Socket> {
         if !self.is_meshed() {
             self.edge.store(None);
+            self.denied_by.store(None);
             return connect_directly().await;
         }
         // No tunnel leads to a sidecar's own ports, and its filter leaves them open.
@@ -247,7 +263,12 @@ impl TunnelPeer {
             pod_uid: pod_uid.as_deref().map(str::to_owned),
             is_health_check: call.counted_as.is_none(),
         };
-        let answered = self.client.open(address.ip(), &header, call.deadline, may_fall_back).await?;
+        let answered = self.client.open(address.ip(), &header, call.deadline, may_fall_back).await;
+        if call.port == address.port() {
+            let denial = answered.as_ref().ok().filter(|answered| answered.reply == TunnelReply::Denied);
+            self.denied_by.store(denial.map(|denial| Arc::new(denial.server.to_string())));
+        }
+        let answered = answered?;
         *self.state.lock() = PeerState::Confirmed;
         if let Some(uid) = pod_uid {
             self.client.confirm(uid);
