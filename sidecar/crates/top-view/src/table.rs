@@ -177,11 +177,15 @@ fn site_row(site: &SiteReport) -> TableRow {
 }
 
 fn backend_row(backend: &BackendReport) -> TableRow {
+    let TrafficStats { requests, failures, .. } = &backend.traffic;
+    let is_serving = requests.total > failures.total && failures.per_second.is_none_or(|rate| rate == 0.0);
     let (style, state) = match backend.state {
         BackendState::Up => (TextStyle::Success, "up"),
         BackendState::Down => (TextStyle::Error, "down"),
         BackendState::Ejected => (TextStyle::Error, "ejected"),
-        BackendState::Unchecked => (TextStyle::Warning, "unchecked"),
+        // The mesh runs no health checks, so only the traffic shows that its backends work.
+        BackendState::Unchecked if is_serving => (TextStyle::Success, "serving"),
+        BackendState::Unchecked => (TextStyle::Dim, "unchecked"),
     };
     let name = format!("    {}", sanitize(backend.pod.as_ref().unwrap_or(&backend.address)));
     let mut cells = vec![(TextStyle::Plain, name), (style, state.to_owned())];
