@@ -11,6 +11,10 @@ use k8s_openapi::{
 /// Condition reason while the sidecars are being polled. A change to this reason is not reported as a
 /// transition.
 pub(super) const PENDING_REASON: &str = "Pending";
+/// Condition reason while no pod uses the policy or its mesh.
+pub(super) const NO_PODS_REASON: &str = "NoPods";
+/// Reason of the MutualTLS condition in the mesh's default mode.
+pub(super) const PERMISSIVE_REASON: &str = "Permissive";
 
 /// Maximum length of a condition message in bytes. The API limit is eight times as large.
 const MAX_MESSAGE_LEN: usize = 4096;
@@ -130,6 +134,13 @@ pub(super) fn transitions<'a>(previous: &[Condition], current: &'a [Condition]) 
         .collect()
 }
 
+/// Returns `true` if a condition needs attention. A new policy has no pods, and Permissive mode is a choice.
+pub(crate) fn is_problem(condition: &Condition) -> bool {
+    let healthy_status = if condition.type_ == conditions::CONFLICTED { "False" } else { "True" };
+    condition.status != healthy_status
+        && ![NO_PODS_REASON, PERMISSIVE_REASON].contains(&condition.reason.as_str())
+}
+
 fn find_condition<'a>(conditions: &'a [Condition], type_: &str) -> Option<&'a Condition> {
     conditions.iter().find(|condition| condition.type_ == type_)
 }
@@ -192,6 +203,22 @@ mod tests {
             timestamp(3),
         );
         assert!(transitions(&next, &waiting).is_empty());
+    }
+
+    #[test]
+    fn default_states_are_not_problems() {
+        use ConditionStatus::{False, True, Unknown};
+        for (type_, status, reason, expected) in [
+            (conditions::MUTUAL_TLS, False, "Permissive", false),
+            (conditions::MUTUAL_TLS, Unknown, "NoPods", false),
+            (conditions::MUTUAL_TLS, False, "PlaintextSeen", true),
+            (conditions::CONFLICTED, True, "Shadowed", true),
+            (conditions::READY, True, "Applied", false),
+        ] {
+            let condition =
+                build_condition(&[], type_, &ConditionUpdate::new(status, reason, ""), 1, timestamp(1));
+            assert_eq!(is_problem(&condition), expected, "{condition:?}");
+        }
     }
 
     #[test]

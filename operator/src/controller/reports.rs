@@ -7,10 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use crds::policy::PodCounts;
 
-use super::{
-    conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, PENDING_REASON},
-    mesh::NO_PODS_REASON,
-};
+use super::conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, NO_PODS_REASON, PENDING_REASON};
 use crate::index::ObjectKey;
 
 #[derive(Default)]

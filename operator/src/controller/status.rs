@@ -18,7 +18,7 @@ use tracing::warn;
 use super::{
     FIELD_MANAGER,
     apply::is_namespace_terminating,
-    conditions::{ConditionUpdates, build_conditions, transitions},
+    conditions::{ConditionUpdates, build_conditions, is_problem, transitions},
     empty_settings::with_empty_settings,
     evict::{eviction_disabled_condition, replaced_condition},
     status_patch::{apply_status, object_reference},
@@ -147,7 +147,7 @@ impl StatusWriter {
     }
 
     async fn publish_transition(&self, info: &PolicyInfo, condition: &Condition) {
-        let type_ = if condition.status == "True" { EventType::Normal } else { EventType::Warning };
+        let type_ = if is_problem(condition) { EventType::Warning } else { EventType::Normal };
         let reason = format!("{}{}", condition.type_, condition.status);
         let note = format!("{}: {}", condition.reason, condition.message);
         // Use a new recorder for each transition. A reused recorder would resend its earlier Event with the

@@ -20,7 +20,7 @@ use top_view::document::{self, render_document};
 use self::service_graph::ServiceGraph;
 use crate::{
     controller::{
-        conditions::pluralize,
+        conditions::{is_problem, pluralize},
         pod_counts::{self, DriftedPod, PodDrift},
     },
     index::{ConfigSyncState, Index, ObjectKey, PolicyInfo},
@@ -170,10 +170,7 @@ impl StatusPage {
     fn policy_row(&self, info: &PolicyInfo) -> PolicyRow {
         let status = info.status().cloned().unwrap_or_default();
         let mut all = status.conditions.iter();
-        let has_problem = |condition: &&Condition| {
-            (condition.status == "True") == (condition.type_ == conditions::CONFLICTED)
-        };
-        let problem = all.find(|condition| condition.status != "Unknown" && has_problem(condition)).cloned();
+        let problem = all.find(|condition| condition.status != "Unknown" && is_problem(condition)).cloned();
         let keys = match info.key.namespace.as_str() {
             "" => self
                 .index
@@ -374,8 +371,9 @@ mod tests {
 
     #[tokio::test]
     async fn shows_remedies_only_for_current_problems() {
-        let healthy =
-            json!({"pods": {"matched": 1, "current": 1}, "conditions": [condition("Ready", "True", "")]});
+        let mut permissive = condition("MutualTLS", "False", "");
+        permissive["reason"] = json!("Permissive");
+        let healthy = json!({"pods": {"matched": 1, "current": 1}, "conditions": [permissive, condition("Ready", "True", "")]});
         let html = render_page(&healthy, NOW + 10 * SECONDS_PER_DAY);
         assert!(html.contains("1 of 1 policies ready") && html.contains("valid for 10 days"), "{html}");
         assert!(!html.contains("Remedies"));

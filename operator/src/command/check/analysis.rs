@@ -12,9 +12,12 @@ use kube::{
 };
 use serde::de::DeserializeOwned;
 
-use crate::command::{
-    finding::{Finding, Severity},
-    manifests::labels,
+use crate::{
+    command::{
+        finding::{Finding, Severity},
+        manifests::labels,
+    },
+    controller::PERMISSIVE_MESSAGE,
 };
 
 /// Maximum number of objects per list response.
@@ -162,7 +165,8 @@ fn status_problems(metadata: &ObjectMeta, status: Option<&SidecarPolicyStatus>) 
     let mutual_tls =
         find_condition(conditions::MUTUAL_TLS).filter(|condition| condition.reason != PENDING_REASON);
     problems.extend(mutual_tls.map(|condition| {
-        let severity = if condition.status == "True" { Severity::Ok } else { Severity::Note };
+        let is_as_requested = condition.status == "True" || condition.message == PERMISSIVE_MESSAGE;
+        let severity = if is_as_requested { Severity::Ok } else { Severity::Note };
         (severity, format!("MutualTLS is {} ({}): {}", condition.status, condition.reason, condition.message))
     }));
     if status.pods.missed > 0 {

@@ -8,5 +8,6 @@ mod tests;
 
 pub(crate) use accounts::ACCOUNT_NOT_IN_USE_REASON;
 pub(super) use accounts::unused_accounts_condition;
-pub(super) use mutual_tls::{NO_PODS_REASON, report_mutual_tls};
+pub(crate) use mutual_tls::PERMISSIVE_MESSAGE;
+pub(super) use mutual_tls::report_mutual_tls;
 pub(super) use propagation::include_combined_sidecars;

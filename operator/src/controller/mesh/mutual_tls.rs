@@ -14,7 +14,10 @@ use crds::{
 };
 
 use crate::{
-    controller::conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, PENDING_REASON, pluralize},
+    controller::conditions::{
+        ConditionStatus, ConditionUpdate, ConditionUpdates, NO_PODS_REASON, PENDING_REASON,
+        PERMISSIVE_REASON, pluralize,
+    },
     index::{ConfigSyncState, EffectiveMesh, Index, ObjectKey, PodInfo},
     inject::{
         captured::BypassedHostname,
@@ -23,8 +26,9 @@ use crate::{
     sidecars::{OLD_SIDECAR_PROBLEM, SidecarMesh},
 };
 
-/// Reason of the condition while no pod uses the mesh.
-pub(in crate::controller) const NO_PODS_REASON: &str = "NoPods";
+/// The whole message in Permissive mode if no plaintext is known.
+pub(crate) const PERMISSIVE_MESSAGE: &str =
+    "the mode is Permissive: calls use mutual TLS where they can, and plaintext is accepted";
 const PLAINTEXT_SEEN_REASON: &str = "PlaintextSeen";
 const HOSTS_FILE_REASON: &str = "HostsFile";
 
@@ -149,12 +153,12 @@ fn removed_mesh_condition(pods: &[MeshPod]) -> Option<ConditionUpdate> {
 }
 
 fn permissive_condition(pods: &[MeshPod]) -> ConditionUpdate {
-    let mode = "the mode is Permissive: calls use mutual TLS where they can, and plaintext is accepted";
     let details = [describe_old_sidecars(pods), describe_unmeshed_pods(pods), describe_plaintext(pods)];
-    let sentences = [Some(mode.to_owned())].into_iter().chain(details).chain([describe_bypasses(pods)]);
+    let sentences =
+        [Some(PERMISSIVE_MESSAGE.to_owned())].into_iter().chain(details).chain([describe_bypasses(pods)]);
     ConditionUpdate::new(
         ConditionStatus::False,
-        "Permissive",
+        PERMISSIVE_REASON,
         sentences.flatten().collect::<Vec<_>>().join(". "),
     )
 }

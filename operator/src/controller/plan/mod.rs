@@ -16,9 +16,9 @@ use crds::{
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
 use super::{
-    conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates},
+    conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, NO_PODS_REASON},
     enforced::report_bypasses,
-    mesh::{self, NO_PODS_REASON},
+    mesh,
     objects::DesiredObject,
     pod_counts,
     programmed::{
@@ -457,7 +457,7 @@ pub(super) fn report_without_pods(info: &PolicyInfo, context: &PlanContext) -> P
         "no pod uses the policy: configuration and permissions are created for the first one that does";
     let updates = ConditionUpdates {
         accepted: true_condition("Accepted", "the policy is valid"),
-        resolved_refs: ConditionUpdate::new(ConditionStatus::Unknown, "NoPods", waiting),
+        resolved_refs: ConditionUpdate::new(ConditionStatus::Unknown, NO_PODS_REASON, waiting),
         programmed: true_condition("NoPods", waiting),
         conflicted: None,
         unhealthy: None,
