@@ -4,6 +4,7 @@ mod access;
 mod client_id;
 mod fallback;
 mod lifecycle;
+mod listeners;
 mod protocols;
 mod tunnel;
 mod updates;

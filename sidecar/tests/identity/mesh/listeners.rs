@@ -1,0 +1,160 @@
+//! Configured listeners whose backends are in the mesh, and their health checks.
+
+use crds::mesh::{MESH_PATH, MeshReport};
+use tempfile::NamedTempFile;
+use testkit::{
+    get,
+    mesh::{TestMesh, TestService, mesh_config},
+};
+
+use super::*;
+
+/// More than outlier detection needs to eject a backend.
+const CALLS: u64 = 12;
+
+/// A Strict pod with one listener for the Service `cart`.
+struct Client {
+    sidecar: Sidecar,
+    address: SocketAddr,
+    kind: &'static str,
+    _kubeconfig: NamedTempFile,
+}
+
+impl Client {
+    fn start(mesh: &TestMesh, kind: &'static str, mut health: Value, backend: SocketAddr) -> Self {
+        health["interval"] = json!("200ms");
+        health["timeout"] = json!("10s");
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+        let backends = json!([{"service": {"namespace": "shop", "name": "cart"}}]);
+        let mut listener = json!({"name": "cart", "port": address.port(), "health": health});
+        match kind {
+            "http" => listener["sites"] = json!([{"name": "main", "backends": backends}]),
+            _ => listener["backends"] = backends,
+        }
+        let mut config = mesh_config(&strict(), &[&TestService::new("cart", &[backend])]);
+        config[kind] = json!([listener]);
+        let kubeconfig = start_api_server(backend);
+        let env_vars = [("KUBECONFIG", kubeconfig.path().to_str().unwrap())];
+        let sidecar = mesh.start_pod("shop/web", pod_ip(2), &config, &env_vars);
+        Self { sidecar, address, kind, _kubeconfig: kubeconfig }
+    }
+
+    fn backend_metric(&self, name: &str) -> Vec<f64> {
+        let (_, page) = get(self.sidecar.admin_address, "/metrics").unwrap();
+        testkit::metric_values(&page, &format!("sidecar_{}_backend_{name}", self.kind))
+    }
+
+    fn wait_until_up(&self) {
+        retry("the check passes", || (self.backend_metric("up") == [1.0]).then_some(()));
+    }
+
+    fn wait_for_log(&self, text: &str) {
+        retry(text, || self.sidecar.log().contains(text).then_some(()));
+    }
+}
+
+/// Starts a mock API server that lists `backend` as the only endpoint, and returns its kubeconfig.
+fn start_api_server(backend: SocketAddr) -> NamedTempFile {
+    let slice = json!({
+        "metadata": {"name": "cart"}, "addressType": "IPv4",
+        "ports": [{"port": backend.port()}], "endpoints": [{"addresses": [backend.ip()]}],
+    });
+    let list = json!({"metadata": {"resourceVersion": "1"}, "items": [slice]}).to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = format!("http://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        let mut watches = Vec::new();
+        for mut stream in listener.incoming().flatten() {
+            match read_head(&mut BufReader::new(&stream)) {
+                Some(head) if head.contains("watch=true") => watches.push(stream),
+                _ => drop(write!(stream, "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{list}")),
+            }
+        }
+    });
+    let content = json!({
+        "current-context": "test",
+        "contexts": [{"name": "test", "context": {"cluster": "test"}}],
+        "clusters": [{"name": "test", "cluster": {"server": server}}],
+    });
+    let kubeconfig = NamedTempFile::new().unwrap();
+    std::fs::write(&kubeconfig, content.to_string()).unwrap();
+    kubeconfig
+}
+
+fn every_check() -> [(&'static str, Value); 8] {
+    [
+        ("http", json!({})),
+        ("http", json!({"path": "/", "panic": false})),
+        ("http", json!({"grpc": {}})),
+        ("tcp", json!({})),
+        ("tcp", json!({"http": {"path": "/"}})),
+        ("tcp", json!({"postgres": {}})),
+        ("tcp", json!({"mysql": {}})),
+        ("tcp", json!({"redis": {"role": "Master"}})),
+    ]
+}
+
+fn deny_all(mode: &str) -> Value {
+    mesh_config(&json!({"mode": mode, "allow": [{"to": ["cart"], "from": []}]}), &[])
+}
+
+#[test]
+fn checks_are_not_calls() {
+    for (kind, health) in every_check() {
+        let mesh = TestMesh::new();
+        let server = mesh.start_pod("shop/cart", pod_ip(1), &deny_all("Permissive"), &[]);
+        let client = Client::start(&mesh, kind, health.clone(), start_server(pod_ip(1), serve_greeting));
+        retry("a check has finished", || client.backend_metric("up").pop());
+        let report: MeshReport =
+            serde_json::from_str(&get(server.admin_address, MESH_PATH).unwrap().1).unwrap();
+        assert_eq!(report.edges, [], "{kind} {health}");
+        assert_eq!(report.health_checks[0].peer, "shop/web");
+        assert_eq!(service_edges(&client.sidecar, "cart"), [], "{kind} {health}");
+        assert!(!server.log().contains("mesh.allow"), "{}", server.log());
+    }
+}
+
+#[test]
+fn denial_fails_calls_but_not_backend() {
+    for (kind, health) in every_check() {
+        let mesh = TestMesh::new();
+        let application = TcpListener::bind((pod_ip(1), free_port())).unwrap();
+        let server = mesh.start_pod("shop/cart", pod_ip(1), &deny_all("Strict"), &[]);
+        let client = Client::start(&mesh, kind, health.clone(), application.local_addr().unwrap());
+        client.wait_for_log("may not call");
+        assert_eq!(service_edges(&server, "cart"), [], "{kind} {health}");
+
+        let call = || get(client.address, "/").map(|(status, _)| status);
+        thread::scope(|scope| {
+            for _ in 0..CALLS {
+                scope.spawn(|| assert_eq!(call(), (kind == "http").then_some(403), "{health}"));
+            }
+        });
+        let stats = retry("all calls are counted", || {
+            service_edges(&client.sidecar, "cart")
+                .pop()
+                .map(|edge| edge.stats)
+                .filter(|stats| stats.requests == CALLS)
+        });
+        assert_eq!((stats.failures, stats.denied), (CALLS, CALLS), "{kind} {health}");
+        assert!(service_edges(&server, "cart").iter().all(|edge| edge.stats.failures == edge.stats.denied));
+        assert!(client.backend_metric("up").is_empty(), "{kind} {health}");
+        assert_eq!(client.backend_metric("ejected"), [0.0], "{kind} {health}");
+        application.set_nonblocking(true).unwrap();
+        assert!(application.accept().is_err(), "{kind} {health} has reached the application");
+    }
+}
+
+#[test]
+fn denied_health_port_is_logged_until_admitted() {
+    let mesh = TestMesh::new();
+    let [application, health] = [(); 2].map(|()| start_server(pod_ip(1), serve_client_id));
+    let rule = json!({"to": ["cart"], "from": ["shop/web"], "ports": [application.port()]});
+    let config = mesh_config(&json!({"mode": "Strict", "allow": [rule]}), &[]);
+    let server = mesh.start_pod("shop/cart", pod_ip(1), &config, &[]);
+    let client = Client::start(&mesh, "http", json!({"path": "/", "port": health.port()}), application);
+    client.wait_for_log("but not its health checks");
+    assert_eq!(post(&mut connect(client.address)), (200, WEB_ID.to_owned()));
+    server.write_config(&mesh_config(&strict(), &[]).to_string());
+    client.wait_until_up();
+}
