@@ -11,7 +11,7 @@ use std::{
 use sidecar_core::balance::Backend;
 use sidecar_net::{
     HopChain, Stream,
-    mesh::Caller,
+    mesh::{Caller, EdgeCounters},
     tls::{CertificateNames, ClientAuthorization, ClientPolicyId},
 };
 
@@ -58,6 +58,8 @@ pub(super) struct RequestContext {
     pub(super) backend: RefCell<Option<Rc<dyn HasBackend>>>,
     /// The backend of the session that the request continues, which is tried first.
     pub(super) session_backend_id: Cell<Option<u64>>,
+    /// Counts the request if no backend of a Service in the mesh could be chosen.
+    pub(super) unsent_mesh_edge: Cell<Option<Arc<EdgeCounters>>>,
     pub(super) attempts: Cell<u32>,
     pub(super) status: Cell<Option<u16>>,
     pub(super) grpc_status: Cell<Option<GrpcStatus>>,
@@ -134,6 +136,7 @@ impl RequestContext {
         self.original_client.set(self.peer.as_original_client());
         self.backend.take();
         self.session_backend_id.set(None);
+        self.unsent_mesh_edge.take();
         self.attempts.set(0);
         self.status.set(None);
         self.grpc_status.set(None);

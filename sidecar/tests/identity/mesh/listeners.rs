@@ -158,3 +158,16 @@ fn denied_health_port_is_logged_until_admitted() {
     server.write_config(&mesh_config(&strict(), &[]).to_string());
     client.wait_until_up();
 }
+
+#[test]
+fn call_without_live_backend_counts_as_failed() {
+    for (kind, protocol) in [("http", EdgeProtocol::Http), ("tcp", EdgeProtocol::Tcp)] {
+        let mesh = TestMesh::new();
+        let _server = mesh.start_pod("shop/cart", pod_ip(1), &mesh_config(&strict(), &[]), &[]);
+        let client = Client::start(&mesh, kind, json!({}), (pod_ip(1), free_port()).into());
+        client.wait_for_log("backend is down");
+        assert_eq!(get(client.address, "/").map(|(status, _)| status), (kind == "http").then_some(503));
+        let stats = wait_for_edge(&client.sidecar, "cart", protocol, EdgeTransport::NoBackend).stats;
+        assert_eq!((stats.requests, stats.failures, stats.denied), (1, 1, 0), "{kind}");
+    }
+}

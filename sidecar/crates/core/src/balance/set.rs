@@ -24,6 +24,8 @@ pub struct BackendSet {
     pub affinity_timeout: Option<Duration>,
     /// Set in a meshed pod, where endpoints that have a [`service`](Endpoint::service) may need a tunnel.
     pub tunnels: Option<Arc<TunnelClient>>,
+    /// The first Service among the sources, as `NAMESPACE/NAME`, and its port or 0 if that is unknown.
+    pub service: Option<(Arc<str>, u16)>,
 }
 
 /// A handle for asking a discovery source to refresh because none of its backends can be reached.

@@ -187,6 +187,7 @@ impl Discovery {
     ) -> BackendSetReceiver {
         let mut static_sets = Vec::new();
         let mut subscriptions = Vec::new();
+        let mut first_service = None;
         let watch = |key| self.get_or_start_watch(key, mesh_service.is_none());
         for WeightedSource { source, weight } in sources {
             match source {
@@ -210,6 +211,12 @@ impl Discovery {
                     }))
                 }
                 BackendSource::Service(service) => {
+                    first_service.get_or_insert_with(|| {
+                        let port = service.cluster_address.map(|address| address.port());
+                        let port =
+                            port.or(service.headless_dns.as_ref().map(|dns| dns.port)).unwrap_or_default();
+                        (format!("{}/{}", service.namespace, service.name).into(), port)
+                    });
                     // Remove the affinity timeout from the key, so that sites that differ only in session
                     // affinity share one watch.
                     let service = ServiceBackend { session_affinity_timeout: None, ..service.clone() };
@@ -225,7 +232,7 @@ impl Discovery {
             _ => None,
         };
         let affinity_timeout = affinity_timeout.map(crds::units::Duration::as_std);
-        let base = BackendSet { affinity_timeout, tunnels, ..BackendSet::default() };
+        let base = BackendSet { affinity_timeout, tunnels, service: first_service, ..BackendSet::default() };
         merge::spawn_merger(static_sets, subscriptions, base, &self.tasks)
     }
 

@@ -34,7 +34,11 @@ pub(super) fn record(
             }
         }
         (None, Some(edge)) => edge.record(&outcome()),
-        (None, None) => {}
+        (None, None) => {
+            if let Some(edge) = context.unsent_mesh_edge.take() {
+                edge.record(&outcome());
+            }
+        }
     }
 }
 

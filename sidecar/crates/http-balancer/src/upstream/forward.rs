@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crds::config::BackendProtocol;
+use crds::{config::BackendProtocol, mesh::EdgeProtocol};
 use http2::Reason;
 use sidecar_core::balance::{
     AttemptFailure, AttemptLog, AttemptOutcome, InFlightGuard, NextAttempt, PickHint, PickResult, SiteId,
@@ -916,6 +916,8 @@ impl Forwarder<'_> {
             && !self.upstream.backends().picker.looping_backend_ids(hops).is_empty();
         if self.attempts.is_empty() || is_loop && self.attempts.is_request_unsent() {
             let backends = self.upstream.backends();
+            let edge = backends.picker.unsent_mesh_edge(&self.pick_hint, EdgeProtocol::Http);
+            self.client.context.unsent_mesh_edge.set(edge);
             let reasons = backends.picker.unavailable_reason(&self.pick_hint);
             let reasons = [reasons, &self.attempts.summary(), &self.describe_forwarding_loops()].concat();
             return ForwardError::Rejected(Rejection::NoBackend { listener, reasons });

@@ -15,6 +15,7 @@ use sidecar_core::balance::{
 use sidecar_net as net;
 use sidecar_net::{
     HopChain, Stream,
+    mesh::CallOutcome,
     postgres::send_ssl_request,
     proxy_protocol::{self, ProxiedAddresses},
 };
@@ -122,16 +123,26 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         loop {
             let first = self.wait_for_backend(client).await;
             if first.is_err() && self.tried.last.is_none() {
-                // A backend whose role check is denied gets no attempt, but it has still denied this client.
-                let picker = self.worker.picker();
-                self.tried.last =
-                    picker.backends.iter().find(|backend| backend.health().is_denied()).cloned();
+                self.record_unsent_mesh_call();
             }
             let first = first
                 .map_err(|cause| if self.tried.attempts == 0 { cause } else { FailureCause::Connect })?;
             if let Some(connection) = self.race(first).await {
                 return Ok(connection);
             }
+        }
+    }
+
+    /// Counts a client for which no backend could be tried.
+    fn record_unsent_mesh_call(&self) {
+        let picker = self.worker.picker();
+        let failure = CallOutcome { has_failed: true, ..CallOutcome::default() };
+        // A backend whose role check is denied gets no attempt, but would deny this client too.
+        let denied = picker.backends.iter().find(|backend| backend.health().is_denied());
+        if let Some(peer) = denied.and_then(|backend| backend.tunnel.as_ref()) {
+            peer.record(EdgeProtocol::Tcp, &failure);
+        } else if let Some(edge) = picker.unsent_mesh_edge(&PickHint::default(), EdgeProtocol::Tcp) {
+            edge.record(&failure);
         }
     }
 

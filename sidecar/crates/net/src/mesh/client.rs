@@ -12,7 +12,11 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use crds::{config::MeshMode, mesh::EdgeTransport, units::AccountPattern};
+use crds::{
+    config::MeshMode,
+    mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport},
+    units::AccountPattern,
+};
 use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
@@ -21,7 +25,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{ALPN, EdgeTable, TunnelHeader, TunnelReply};
+use super::{ALPN, EdgeCounters, EdgeTable, TunnelHeader, TunnelReply};
 use crate::{
     AsyncTcpStream, Keepalive,
     connect_tcp::connect_tcp,
@@ -89,6 +93,20 @@ impl TunnelClient {
     pub fn configure(&self, mode: MeshMode, services: HashSet<Arc<str>>) {
         self.services.store(Arc::new(services));
         self.is_strict.store(mode == MeshMode::Strict, Ordering::Relaxed);
+    }
+
+    /// Returns the edge for calls that reach no backend, or `None` if the Service is not in the mesh.
+    pub fn unsent_edge(&self, service: &str, port: u16, protocol: EdgeProtocol) -> Option<Arc<EdgeCounters>> {
+        self.has_service(service).then(|| {
+            self.edges.get(EdgeKey {
+                direction: Direction::Outbound,
+                peer: String::new(),
+                service: service.to_owned(),
+                port,
+                protocol,
+                transport: EdgeTransport::NoBackend,
+            })
+        })
     }
 
     pub(super) fn is_strict(&self) -> bool {

@@ -12,7 +12,8 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use sidecar_net::HopChain;
+use crds::mesh::EdgeProtocol;
+use sidecar_net::{HopChain, mesh::EdgeCounters};
 
 pub use self::next_attempt::{AttemptRules, NextAttempt};
 use self::sticky::SiteAffinity;
@@ -50,6 +51,8 @@ pub struct BackendPicker<D> {
     pub unavailable_message: String,
     /// The byte range of each site's line in `unavailable_message`.
     message_range_by_site: Vec<(SiteId, Range<usize>)>,
+    /// The discovery result of each site, including those without backends.
+    backend_sets: Vec<(SiteId, Arc<BackendSet>)>,
     algorithm: LbAlgorithm,
     hash_header: Option<Arc<str>>,
     hashes_path: bool,
@@ -125,6 +128,7 @@ impl<D> BackendPicker<D> {
             route_generation: 0,
             unavailable_message: NOT_DISCOVERED_MESSAGE.to_owned(),
             message_range_by_site: Vec::new(),
+            backend_sets: Vec::new(),
             algorithm: LbAlgorithm::PowerOfTwoChoices,
             hash_header: None,
             hashes_path: false,
@@ -365,6 +369,13 @@ impl<D> BackendPicker<D> {
         let line = self.message_range_by_site.iter().find(|(site, _)| *site == id);
         line.map_or(NOT_DISCOVERED_MESSAGE, |(_, line)| &self.unavailable_message[line.clone()])
     }
+
+    /// Returns the mesh's edge for a call that found no backend. It names the Service of the preferred site.
+    pub fn unsent_mesh_edge(&self, hint: &PickHint, protocol: EdgeProtocol) -> Option<Arc<EdgeCounters>> {
+        let (_, set) = self.backend_sets.iter().find(|(id, _)| hint.site.is_none_or(|site| site == *id))?;
+        let (service, port) = set.service.as_ref()?;
+        set.tunnels.as_ref()?.unsent_edge(service, *port, protocol)
+    }
 }
 
 impl SiteId {
@@ -475,6 +486,7 @@ impl<D> BackendPicker<D> {
                 let failing = ejected_tiers().or_else(|| panic_tiers().filter(|_| config.panic_mode));
                 picker.sites.extend(failing.or_else(denied_tiers));
             }
+            picker.backend_sets.push((id, Arc::clone(&site.backend_set)));
             picker.append_unavailable_reasons(site);
             if !is_failover_site {
                 continue;
