@@ -9,9 +9,10 @@ use sidecar_core::{
     balance::HealthChecks,
     config::{KV_STORE_DISPLAY_NAME, Problem, RuntimeConfig, ValidatedListener},
     discovery::{BackendSetReceiver, Discovery},
+    shared_store::SharedStore,
     state::StateDir,
 };
-use sidecar_http_balancer::{SharedServices, SharedStore};
+use sidecar_http_balancer::SharedServices;
 use sidecar_kv_server as kv;
 use sidecar_net::{BindError, ConnectionFeeder, HandoverGuard, ListenerEndpoint, Workers, tls::TlsStore};
 use tokio::{

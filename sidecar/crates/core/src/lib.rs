@@ -8,5 +8,6 @@ pub mod discovery;
 pub mod fuzzing;
 pub mod kubernetes;
 pub mod probe;
+pub mod shared_store;
 pub mod state;
 pub mod telemetry;

@@ -26,10 +26,7 @@ mod upstream;
 pub const ALPN: &[&[u8]] = &[b"h2", b"http/1.1"];
 
 pub use auth::split_list;
-pub use auth::{
-    ApiKeyFiles, CreateOutcome, CredentialStores, JwksRegistry, OidcClients, PasswordFiles, SharedStore,
-    SharedValue,
-};
+pub use auth::{ApiKeyFiles, CredentialStores, JwksRegistry, OidcClients, PasswordFiles};
 pub use cache::CacheRegistry;
 pub use filters::{Filters, HttpChallenge, SharedServices};
 pub use server::metric_groups;

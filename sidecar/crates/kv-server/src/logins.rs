@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{FutureExt, future::BoxFuture};
 use gossip::WriteError;
-use sidecar_http_balancer::{CreateOutcome, SharedStore, SharedValue};
+use sidecar_core::shared_store::{CreateOutcome, SharedStore, SharedValue};
 use tokio::sync::watch;
 
 use super::KvHandle;

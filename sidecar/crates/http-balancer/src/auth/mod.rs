@@ -33,7 +33,7 @@ pub(super) use self::jwt::{DESCRIPTORS, TokenCache};
 pub use self::keys::ApiKeyFiles;
 pub use self::list::split_list;
 pub(super) use self::oidc::DESCRIPTORS as LOGIN_DESCRIPTORS;
-pub use self::oidc::{CreateOutcome, OidcClients, SharedStore, SharedValue};
+pub use self::oidc::OidcClients;
 pub use self::passwords::PasswordFiles;
 use self::{
     credentials::{extract_api_key, header_values, is_authorization_header, strip_bearer_prefix},

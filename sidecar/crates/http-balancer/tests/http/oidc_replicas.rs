@@ -7,8 +7,8 @@ use serde_json::json;
 use sidecar_core::{
     balance::{BackendSet, Endpoint},
     config::{ValidatedListener, load},
+    shared_store::SharedStore,
 };
-use sidecar_http_balancer::SharedStore;
 use sidecar_kv_server::{KvListener, KvMetrics, KvService};
 use testkit::{
     free_port,

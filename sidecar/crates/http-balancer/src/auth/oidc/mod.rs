@@ -49,10 +49,10 @@ use sidecar_base::{
     watched_file::{self, sha256_digest},
     weak_map::WeakMap,
 };
+use sidecar_core::shared_store::SharedStore;
 use tokio::runtime::Handle;
 
 pub(super) use self::endpoints::{challenge, deny_user, match_endpoint, serve};
-pub use self::replicas::{CreateOutcome, SharedStore, SharedValue};
 pub(crate) use self::stats::DESCRIPTORS;
 use self::{
     access::AccessList,

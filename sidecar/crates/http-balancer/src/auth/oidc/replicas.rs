@@ -9,11 +9,11 @@
 use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+use sidecar_core::shared_store::{CreateOutcome, SharedStore};
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep, timeout},
 };
 
@@ -41,30 +41,6 @@ const FAILURE_TTL: Duration = Duration::from_secs(20);
 /// Maximum number of sessions for which one replica has entries in the store. Further refreshes are not
 /// coordinated.
 const MAX_COORDINATED_REFRESHES: usize = 512;
-
-/// The value of a key in the store, or `None` if it is unset.
-pub type SharedValue = Option<Arc<[u8]>>;
-
-/// A key-value store shared by all replicas.
-pub trait SharedStore: Send + Sync + 'static {
-    /// Sets `key` with the given TTL if it has no value, and waits until the write has replicated.
-    fn create(&self, key: &str, value: Vec<u8>, ttl: Duration) -> BoxFuture<'static, CreateOutcome>;
-
-    fn put(&self, key: &str, value: Vec<u8>, ttl: Duration) -> BoxFuture<'static, ()>;
-
-    /// Subscribes to the value of `key`. Returns `None` if the store has shut down.
-    fn watch(&self, key: &str) -> BoxFuture<'static, Option<watch::Receiver<SharedValue>>>;
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CreateOutcome {
-    /// The value was written and reached this many other replicas.
-    Replicated(usize),
-    /// The key already has a value.
-    Exists,
-    /// The store is full or unavailable.
-    Rejected,
-}
 
 /// Coordinates refreshes through the shared store, if there is one. Clones share the same state.
 #[derive(Clone)]
@@ -206,9 +182,11 @@ impl SharedRefresh {
 mod tests {
     use std::{collections::HashMap, future::pending};
 
-    use futures::FutureExt;
+    use futures::{FutureExt, future::BoxFuture};
     use parking_lot::Mutex;
     use sidecar_base::watched_file::FileContent;
+    use sidecar_core::shared_store::SharedValue;
+    use tokio::sync::watch;
 
     use super::*;
 
