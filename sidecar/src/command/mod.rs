@@ -5,7 +5,6 @@ mod balance;
 mod cache;
 mod check;
 mod conf;
-mod duration;
 mod go_flags;
 mod help;
 mod inline_config;
@@ -14,7 +13,6 @@ mod l4;
 mod login;
 mod node_agent;
 mod run;
-mod secret_file;
 mod store_client;
 mod tap;
 mod top;
@@ -24,7 +22,6 @@ use std::{
     ffi::{OsStr, OsString},
     io::{self, Write},
     net::SocketAddr,
-    num::NonZeroUsize,
     path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
@@ -35,7 +32,7 @@ use anyhow::Context;
 pub(crate) use balance::fuzzing;
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 use clap_complete::Shell;
-use sidecar_core::telemetry::log;
+use sidecar_core::{flags::duration, telemetry::log};
 use sidecar_net::wildcard_address;
 
 use self::help::HelpLayout;
@@ -266,10 +263,6 @@ fn format_error_chain(error: &anyhow::Error) -> String {
 /// Prometheus and the operator can reach it in any pod.
 fn default_admin_address() -> SocketAddr {
     SocketAddr::new(wildcard_address(), crds::names::ADMIN_PORT)
-}
-
-fn parse_thread_count(text: &str) -> Result<NonZeroUsize, &'static str> {
-    text.parse().map_err(|_| "expected a whole number, 1 or more")
 }
 
 impl SidecarCommand {

@@ -8,11 +8,11 @@ use crds::{
     mesh::{MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, SERVED_PORTS_ENV_VAR, ServedPort},
     names::MESH_TUNNEL_PORT,
 };
-use sidecar_core::{discovery::Locality, telemetry::log};
+use sidecar_core::{discovery::Locality, flags::parse_thread_count, telemetry::log};
 use sidecar_net::wildcard_address;
 use tokio_util::sync::CancellationToken;
 
-use super::{default_admin_address, parse_thread_count};
+use super::default_admin_address;
 use crate::{
     mesh::MeshOptions,
     runtime::{self, ConfigInput, ConfigMapName, PodName, ShutdownMode},

@@ -11,10 +11,9 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use sidecar_core::telemetry::tap::TapFilter;
+use sidecar_core::{flags::duration, telemetry::tap::TapFilter};
 use tokio::{io::Interest, net::unix::pipe};
 
-use super::duration;
 use crate::runtime::{hooks, tap::STARTED_NOTICE};
 
 pub(super) const EXAMPLES: &str = "Examples:

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
+use sidecar_core::flags::duration;
 use top_view::DisplayArgs;
 
-use super::duration;
 use crate::top::{self, AdminAddress, TopError};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(100);

@@ -4,6 +4,7 @@
 pub mod balance;
 pub mod config;
 pub mod discovery;
+pub mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod kubernetes;

@@ -9,8 +9,7 @@ use std::{
 
 use clap::{ArgGroup, Args};
 use crds::units::{BucketName, ByteSize, HttpUrl, ValueError};
-
-use crate::command::duration;
+use sidecar_core::flags::duration;
 
 /// A replacement for MinIO's sidekick that accepts the same flags.
 #[derive(Debug, Clone, Args)]
@@ -218,7 +217,7 @@ pub(in crate::command) struct BalanceArgs {
     pub(super) pprof: Option<String>,
 
     /// Number of worker threads [default: one per CPU]
-    #[arg(long, value_name = "N", env = "SIDEKICK_THREADS", value_parser = super::super::parse_thread_count)]
+    #[arg(long, value_name = "N", env = "SIDEKICK_THREADS", value_parser = sidecar_core::flags::parse_thread_count)]
     pub(super) threads: Option<NonZeroUsize>,
 
     /// Address for /live, /ready and /metrics, which `sidecar top` reads [default: a free port on 127.0.0.1]

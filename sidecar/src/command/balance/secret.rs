@@ -3,10 +3,10 @@
 
 use std::io;
 
+use sidecar_core::flags::secret_file::SecretFile;
 use sidecar_s3_cache::derive_encryption_key;
 
 use super::arguments::BalanceArgs;
-use crate::command::secret_file::SecretFile;
 
 /// The files that hold the secrets from the arguments.
 pub(super) struct SecretFiles {

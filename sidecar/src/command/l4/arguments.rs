@@ -24,7 +24,7 @@ pub(in crate::command) struct L4Args {
     pub(super) health_check_uds: bool,
 
     /// Number of worker threads [default: one per CPU]
-    #[arg(long, value_name = "N", value_parser = super::super::parse_thread_count)]
+    #[arg(long, value_name = "N", value_parser = sidecar_core::flags::parse_thread_count)]
     pub(super) threads: Option<NonZeroUsize>,
 
     /// Address for /live, /ready and /metrics; port 0 picks a free port

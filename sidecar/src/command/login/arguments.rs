@@ -8,8 +8,7 @@ use crds::{
     config::{CodeChallengeMethod, SameSite, TlsVersion},
     units::{HttpUrl, IpNetwork},
 };
-
-use crate::command::duration;
+use sidecar_core::flags::duration;
 
 pub(super) const WARNING_FLAG: &str = "startup-warning";
 
@@ -589,7 +588,7 @@ pub(in crate::command) struct LoginArgs {
     pub(super) metrics_address: Option<String>,
 
     /// Number of worker threads [default: one per CPU]
-    #[arg(long, value_name = "N", value_parser = super::super::parse_thread_count)]
+    #[arg(long, value_name = "N", value_parser = sidecar_core::flags::parse_thread_count)]
     pub(super) threads: Option<NonZeroUsize>,
 
     /// Address for /live, /ready and /metrics, which `sidecar top` reads [default: a free port on 127.0.0.1]

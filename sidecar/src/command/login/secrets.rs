@@ -3,10 +3,10 @@
 use std::{env, fs, path::Path};
 
 use anyhow::{Context, bail};
+use sidecar_core::flags::secret_file::SecretFile;
 use sidecar_net::tls::system_ca_bundle;
 
 use super::arguments::{LoginArgs, ProviderName};
-use crate::command::secret_file::SecretFile;
 
 /// The variable in which Azure Workload Identity names the pod's token file.
 const FEDERATED_TOKEN_VARIABLE: &str = "AZURE_FEDERATED_TOKEN_FILE";

@@ -10,16 +10,16 @@ use std::{
 use rustix::fs::{MemfdFlags, memfd_create};
 
 /// An in-memory file (memfd) that holds a secret until it is dropped.
-pub(super) struct SecretFile(File);
+pub struct SecretFile(File);
 
 impl SecretFile {
-    pub(super) fn new(secret: &str) -> io::Result<Self> {
+    pub fn new(secret: &str) -> io::Result<Self> {
         let mut file = File::from(memfd_create("secret", MemfdFlags::CLOEXEC)?);
         file.write_all(secret.as_bytes())?;
         Ok(Self(file))
     }
 
-    pub(super) fn path(&self) -> String {
+    pub fn path(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
     }
 }

@@ -7,7 +7,7 @@ const MAX_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// An error parsing a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum DurationError {
+pub enum DurationError {
     #[error("expected a duration such as 5s, 250ms or 1m30s, or 5 for seconds")]
     Syntax,
     #[error("must not exceed one week")]
@@ -15,12 +15,12 @@ pub(super) enum DurationError {
 }
 
 /// Parses a duration in Go's syntax, or a whole number of seconds without a unit.
-pub(super) fn parse(text: &str) -> Result<Duration, DurationError> {
+pub fn parse(text: &str) -> Result<Duration, DurationError> {
     Some(parse_unlimited(text)?).filter(|duration| *duration <= MAX_DURATION).ok_or(DurationError::TooLong)
 }
 
 /// Like [`parse`], but allows more than one week.
-pub(super) fn parse_unlimited(text: &str) -> Result<Duration, DurationError> {
+pub fn parse_unlimited(text: &str) -> Result<Duration, DurationError> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     let mut total = 0.0;
     if rest.is_empty() {
