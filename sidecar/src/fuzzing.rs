@@ -25,6 +25,7 @@ use sidecar_core::{
     telemetry::spans,
 };
 use sidecar_http_balancer::fuzzing as http;
+use sidecar_http_types::fuzzing as message;
 use sidecar_kv_server::fuzzing as kv;
 use sidecar_net::{
     Socket,
@@ -44,7 +45,7 @@ use crate::command::fuzzing as command;
 
 const TARGETS: [NamedFuzzTarget; 35] = [
     ("api-keys", http::api_keys),
-    ("chunks", http::chunks),
+    ("chunks", message::chunks),
     ("command-line", command::fuzz_command_line),
     ("config", fuzz_config),
     ("cookie-secrets", http::cookie_secrets),
@@ -68,9 +69,9 @@ const TARGETS: [NamedFuzzTarget; 35] = [
     ("protocol-detection", mesh::protocol_detection),
     ("proxy-protocol", fuzz_proxy_protocol),
     ("redaction", http::redaction),
-    ("request-head", http::request_head),
-    ("requests", http::requests),
-    ("response-head", http::response_head),
+    ("request-head", message::request_head),
+    ("requests", message::requests),
+    ("response-head", message::response_head),
     ("site", command::fuzz_site_argument),
     ("stored-response", cache::fuzz_index_decoding),
     ("token", http::token),

@@ -1,53 +1,23 @@
-//! Per-request state and client information. Each layer records its part, and the access log reads the
-//! result.
+//! Per-request state. Each layer records its part, and the access log reads the result.
 
 use std::{
-    cell::{Cell, OnceCell, RefCell},
-    net::{IpAddr, SocketAddr},
+    cell::{Cell, RefCell},
     rc::Rc,
     sync::Arc,
 };
 
 use sidecar_core::balance::Backend;
-use sidecar_net::{
-    HopChain, Stream,
-    mesh::{Caller, EdgeCounters},
-    tls::{CertificateNames, ClientAuthorization, ClientPolicyId},
+use sidecar_http_types::{
+    message::GrpcStatus,
+    peer::{DownstreamPeer, OriginalClient},
 };
+use sidecar_net::mesh::EdgeCounters;
 
-use super::{message::GrpcStatus, metrics::BackendCounters};
+use super::metrics::BackendCounters;
 
 /// Gives access to the selected backend without depending on the upstream layer's types.
 pub(super) trait HasBackend {
     fn backend(&self) -> &Backend<BackendCounters>;
-}
-
-/// The remote end of a downstream connection.
-#[derive(Debug, Default)]
-pub(super) struct DownstreamPeer {
-    /// `None` for Unix socket clients.
-    pub(super) address: Option<SocketAddr>,
-    /// Identity from the client certificate that the TLS handshake verified.
-    pub(super) identity: Option<CertificateNames>,
-    client_id: Option<Box<str>>,
-    /// The authenticated caller, if the connection arrived through a mesh tunnel.
-    pub(super) mesh_caller: Option<Arc<Caller>>,
-    /// Tracks whether the client's certificate is still accepted after the listener's TLS settings change.
-    pub(super) cert_authorization: Rc<ClientAuthorization>,
-    /// Whether the connection uses TLS.
-    pub(super) is_tls: bool,
-    /// Listeners of this process that the connection has already traversed, for loop detection.
-    pub(super) traversed_listeners: Option<Arc<HopChain>>,
-    address_string: OnceCell<String>,
-}
-
-/// The client that originated a request: the direct peer, or a client behind a trusted proxy.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct OriginalClient {
-    /// `None` for Unix socket clients.
-    pub(super) address: Option<IpAddr>,
-    /// Whether the client used TLS, even if a proxy in front terminated it.
-    pub(super) is_tls: bool,
 }
 
 /// State of the current request on a connection or HTTP/2 stream.
@@ -68,61 +38,6 @@ pub(super) struct RequestContext {
     pub(super) bytes_received: Cell<u64>,
     pub(super) bytes_sent: Cell<u64>,
     pub(super) failure_cause: Cell<Option<&'static str>>,
-}
-
-impl DownstreamPeer {
-    /// Creates the peer of a new connection. `address` is the client address, possibly taken from a PROXY
-    /// protocol header. For `policy`, see [`ClientAuthorization::new`].
-    pub(super) fn new(
-        stream: &Stream,
-        address: Option<SocketAddr>,
-        hops: Option<Arc<HopChain>>,
-        policy: Option<ClientPolicyId>,
-    ) -> Self {
-        let identity = stream.peer_identity();
-        Self {
-            traversed_listeners: hops,
-            address,
-            client_id: identity.as_ref().and_then(CertificateNames::client_id),
-            identity,
-            mesh_caller: stream.mesh_caller().cloned(),
-            cert_authorization: ClientAuthorization::new(stream.peer_certificates(), policy),
-            is_tls: stream.is_tls(),
-            address_string: OnceCell::new(),
-        }
-    }
-
-    #[cfg(test)]
-    pub(super) fn with_address(address: SocketAddr) -> Self {
-        Self { address: Some(address), ..Self::default() }
-    }
-
-    #[cfg(test)]
-    pub(super) fn with_identity(identity: Option<CertificateNames>) -> Self {
-        Self { identity, ..Self::default() }
-    }
-
-    /// Returns the identity from the client certificate, or else from the mesh tunnel. The certificate does not
-    /// count if a configuration reload has since turned off its verification.
-    pub(super) fn client_id(&self) -> Option<&str> {
-        match &self.client_id {
-            Some(id) if self.cert_authorization.is_client_cert_verification_enabled() => Some(id),
-            _ => Some(self.mesh_caller.as_ref()?.client_id()),
-        }
-    }
-
-    pub(super) fn as_original_client(&self) -> OriginalClient {
-        OriginalClient { address: self.address.map(|address| address.ip()), is_tls: self.is_tls }
-    }
-
-    /// Returns the client's address for a log message.
-    pub(super) fn describe(&self) -> &str {
-        self.address_str().unwrap_or("a Unix socket")
-    }
-
-    pub(super) fn address_str(&self) -> Option<&str> {
-        self.address.map(|address| self.address_string.get_or_init(|| address.to_string()).as_str())
-    }
 }
 
 impl RequestContext {

@@ -7,12 +7,12 @@ use std::{
     time::Duration,
 };
 
+use sidecar_http_types::message::{BadRequest, Framing, RequestHead};
 use sidecar_net::{DeadlineTimer, buffer::SMALL_BUFFER_SIZE};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
     context::RequestContext,
-    message::{BadRequest, Framing, RequestHead},
     settings::{ExpiredTimeout, Timeouts, TotalTimeoutSetting},
     stream::{BufferedStream, HalfCloseProbe, NextOutput, Transport},
 };

@@ -1,5 +1,5 @@
 //! The HTTP load balancer. A request passes through these layers in order: [`server`], [`filters`],
-//! [`route`], [`cache`], [`upstream`], [`stream`] and [`message`].
+//! [`route`], [`cache`], [`upstream`] and [`stream`].
 //!
 //! Worker threads share only snapshots and counters. A request is never retried unless that is safe, and a
 //! truncated body never looks complete to its receiver.
@@ -11,9 +11,7 @@ mod downstream;
 mod filters;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-pub mod message;
 mod metrics;
-mod reply;
 mod retry;
 mod route;
 mod server;

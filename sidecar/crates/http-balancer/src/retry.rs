@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use crds::config;
 use sidecar_core::balance::AttemptRules;
-
-use super::message::{GrpcStatus, Method, RequestHead};
+use sidecar_http_types::message::{GrpcStatus, Method, RequestHead};
 
 const DEFAULT_ATTEMPTS: usize = 2;
 

@@ -4,10 +4,9 @@ use std::{rc::Rc, sync::Arc};
 
 use crds::config::ExternalAuth;
 use futures::future::LocalBoxFuture;
-
-use crate::{
-    context::{DownstreamPeer, OriginalClient},
+use sidecar_http_types::{
     message::RequestHead,
+    peer::{DownstreamPeer, OriginalClient},
     reply::{LocalReply, Rejection},
 };
 

@@ -14,14 +14,14 @@ use bytes::Bytes;
 use crds::config::ExternalAuth;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use sidecar_base::problem::{Problem, REPORT_BUG_REMEDY};
+use sidecar_http_types::{
+    message::{CLIENT_ID_HEADER, is_equivalent_header_name},
+    reply::{HTML_CONTENT_TYPE, LocalReply, Rejection, TEXT_CONTENT_TYPE},
+};
 use sidecar_net::remote::{PooledEndpoint, RequestSpec};
 use tokio::runtime::Handle;
 
 use super::{AuthCheck, AuthContext, AuthDecision, AuthMethod, AuthorizedClient, jwt::JwksRegistry};
-use crate::{
-    message::{CLIENT_ID_HEADER, is_equivalent_header_name},
-    reply::{HTML_CONTENT_TYPE, LocalReply, Rejection, TEXT_CONTENT_TYPE},
-};
 
 /// Maximum size of the service's response, which may be relayed to the client.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;

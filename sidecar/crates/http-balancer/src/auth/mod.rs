@@ -25,6 +25,7 @@ use std::{any::Any, sync::Arc, time::Duration};
 
 use crds::config::Authentication;
 use sidecar_base::problem::{Problem, ok_or_record};
+use sidecar_http_types::{message::RequestHead, reply::Rejection};
 use tokio::time::{sleep, timeout};
 
 pub(super) use self::decision::{AuthCheck, AuthContext, AuthDecision, AuthMethod, AuthorizedClient};
@@ -43,7 +44,6 @@ use self::{
     oidc::{OidcClient, SessionLookup, SessionUser},
     rules::AllowRules,
 };
-use super::{message::RequestHead, reply::Rejection};
 
 /// How long reauthorization of an in-flight request may wait for an unavailable key set or authorization
 /// service. After that, the request is terminated.

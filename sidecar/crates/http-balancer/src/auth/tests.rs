@@ -1,8 +1,8 @@
 use crds::config::{AllowRule, ApiKeys, ApiKeysFile};
+use sidecar_http_types::peer::DownstreamPeer;
 use sidecar_net::tls::CertificateNames;
 
 use super::*;
-use crate::context::DownstreamPeer;
 
 const KEYS: &str = "# clients\nspark 0123456789abcdef\n\nci fedcba9876543210\nspark another-key-of-spark\n";
 
@@ -11,7 +11,8 @@ fn auth_status(settings: &Authentication, headers: &str, identity: Option<&Certi
     let authenticator = Authenticator::new(settings, &CredentialStores::default()).unwrap();
     let mut head = RequestHead::default();
     head.parse(format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n").as_bytes()).unwrap().unwrap();
-    let peer = DownstreamPeer::with_identity(identity.cloned());
+    let mut peer = DownstreamPeer::default();
+    peer.identity = identity.cloned();
     let context = AuthContext {
         request: &head,
         peer: &peer,

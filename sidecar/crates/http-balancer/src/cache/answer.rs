@@ -3,13 +3,14 @@
 
 use std::ops::Range;
 
+use sidecar_http_types::message::{HeaderFields, Method, RequestHead};
+
 use super::{
     control::{parse_date, split_list},
     key,
     request::RequestedRange,
     version::VersionMetadata,
 };
-use crate::message::{HeaderFields, Method, RequestHead};
 
 /// The way in which a stored response answers a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,8 +98,9 @@ fn passes_if_range(version: &VersionMetadata, request: &HeaderFields) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use sidecar_http_types::message::ResponseHead;
+
     use super::*;
-    use crate::message::ResponseHead;
 
     const MODIFIED: &str = "Sun, 06 Nov 1994 08:00:00 GMT";
     const EARLIER: &str = "Sun, 06 Nov 1994 07:00:00 GMT";

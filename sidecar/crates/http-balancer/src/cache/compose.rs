@@ -10,15 +10,13 @@ use std::{
 
 use http::StatusCode;
 use httpdate::HttpDate;
+use sidecar_http_types::message::{Framing, HeaderFields, RequestHead, ResponseHead};
 
 use super::{
     answer::Answer,
     key::{CHECKSUM_MODE, overrides_header, wants_checksums},
 };
-use crate::{
-    message::{Framing, HeaderFields, RequestHead, ResponseHead},
-    metrics::CacheResult,
-};
+use crate::metrics::CacheResult;
 
 /// `Cache-Status` (RFC 9211) of a response served from the store after revalidation.
 pub(super) const STATUS_REVALIDATED: &str = "sidecar; fwd=stale; fwd-status=304";

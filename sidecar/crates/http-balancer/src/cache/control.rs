@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::message::HeaderFields;
+use sidecar_http_types::message::HeaderFields;
 
 /// Freshness lifetime of an `immutable` response that does not specify one.
 const IMMUTABLE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -183,8 +183,9 @@ pub(super) fn split_list(value: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use sidecar_http_types::message::RequestHead;
+
     use super::*;
-    use crate::message::RequestHead;
 
     fn fields(lines: &str) -> RequestHead {
         let mut head = RequestHead::default();

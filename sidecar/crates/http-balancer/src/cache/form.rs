@@ -1,8 +1,7 @@
 //! Extracts the object name from a browser-based S3 upload (`POST` with a multipart form). Performs no I/O.
 
 use memchr::memmem;
-
-use crate::message::HeaderFields;
+use sidecar_http_types::message::HeaderFields;
 
 /// Maximum number of bytes of a form upload that are searched for the object name. S3 allows 20 KB of fields
 /// before the file, which is the last field.
@@ -59,8 +58,9 @@ fn header_parameter<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
+    use sidecar_http_types::message::RequestHead;
+
     use super::*;
-    use crate::message::RequestHead;
 
     #[test]
     fn parses_multipart_boundary() {

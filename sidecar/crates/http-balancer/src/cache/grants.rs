@@ -15,13 +15,11 @@ use std::{
 use quick_cache::{Weighter, sync::Cache as Map};
 use sha2::{Digest, Sha256};
 use sidecar_core::balance::stable_hash;
+use sidecar_http_types::message::{Method, RequestHead, ResponseHead};
 use sidecar_s3_cache::{CacheKey, VersionId};
 
 use super::{compose, control::CacheControl, key, vary::BackendsSalt};
-use crate::{
-    message::{Method, RequestHead, ResponseHead},
-    stream::BodyTap,
-};
+use crate::stream::BodyTap;
 
 const MAX_GRANT_MEMORY_BYTES: u64 = 8 << 20;
 const TYPICAL_GRANT_BYTES: u64 = 512;

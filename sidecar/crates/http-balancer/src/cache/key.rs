@@ -10,10 +10,10 @@
 use std::borrow::Cow;
 
 use sha2::{Digest, Sha256};
+use sidecar_http_types::message::RequestHead;
 use sidecar_s3_cache::CacheKey;
 
 use super::path::canonicalize;
-use crate::message::RequestHead;
 
 /// The header or query parameter that requests an object's checksums.
 pub(super) const CHECKSUM_MODE: &str = "x-amz-checksum-mode";

@@ -40,6 +40,7 @@ use crds::config::{self, HttpListener};
 use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use quick_cache::{Weighter, sync::Cache as Map};
+use sidecar_http_types::message::{Framing, Method, RequestHead, ResponseHead};
 use sidecar_s3_cache::{
     Cache, CacheKey, CachedObject, DiskCache, DiskFill, DiskObject, MAX_RESPONSE_HEADERS_BYTES,
     ObjectVersion, PendingLookup, StoreError,
@@ -61,10 +62,7 @@ use self::{
     version::{StoragePolicy, VersionMetadata},
 };
 pub(super) use self::{forward::forward, request::CacheRequest};
-use super::{
-    message::{Framing, Method, RequestHead, ResponseHead},
-    metrics::{CacheCounters, CacheResult},
-};
+use super::metrics::{CacheCounters, CacheResult};
 
 /// Range requests shorter than this bypass the bucket, because fetching them from the origin is as fast as
 /// revalidating them.

@@ -14,13 +14,11 @@ use std::{
 use parking_lot::Mutex;
 use quick_cache::sync::Cache as Map;
 use sidecar_core::balance::stable_hash;
+use sidecar_http_types::message::{Method, RequestHead, ResponseHead};
 use sidecar_s3_cache::CacheKey;
 
 use super::{control::parse_date, grants::without_signature, key::split_target};
-use crate::{
-    message::{Method, RequestHead, ResponseHead},
-    upstream::body_range,
-};
+use crate::upstream::body_range;
 
 const MAX_READERS: usize = 16 * 1024;
 /// How long ranges keep failing if the reader is not seen to start over. This covers its retries, and other

@@ -5,6 +5,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
+use sidecar_http_types::message::{HeaderFields, RequestHead, ResponseHead};
 use sidecar_s3_cache::{CachedObject, ObjectVersion, PendingLookup, VersionId};
 
 use super::{
@@ -13,7 +14,6 @@ use super::{
     vary::BackendsSalt,
     version::VersionMetadata,
 };
-use crate::message::{HeaderFields, RequestHead, ResponseHead};
 
 #[derive(Clone)]
 pub(super) struct ObjectRecord {

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
+use sidecar_http_types::message::{Framing, Method, RequestHead};
 use sidecar_s3_cache::CacheKey;
 
 use super::{control::CacheControl, form, key};
-use crate::message::{Framing, Method, RequestHead};
 
 /// Conditional headers that make a request go to the origin. `If-Match` is not listed, because the cache can
 /// check it against the cached version, and Hadoop sends it with every request.

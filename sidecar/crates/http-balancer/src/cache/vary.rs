@@ -1,10 +1,10 @@
 //! Matches requests to stored responses by the headers that `Vary` names (RFC 9111, 4.1). Performs no I/O.
 
 use sha2::{Digest, Sha256};
+use sidecar_http_types::message::{CLIENT_ID_HEADER, HeaderFields, is_equivalent_header_name};
 use sidecar_s3_cache::{CacheKey, VersionId};
 
 use super::control::split_list;
-use crate::message::{CLIENT_ID_HEADER, HeaderFields, is_equivalent_header_name};
 
 /// Maximum number of other requests that are remembered as getting the same response.
 const MAX_EQUIVALENT_DIGESTS: usize = 8;

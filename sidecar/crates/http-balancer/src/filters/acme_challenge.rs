@@ -5,9 +5,9 @@ use std::{collections::HashMap, sync::Arc};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
+use sidecar_http_types::{message::Method, reply::LocalReply};
 
 use super::{FilterAction, FilterContext, FilterResponse};
-use crate::{message::Method, reply::LocalReply};
 
 const CHALLENGE_PATH_PREFIX: &[u8] = b"/.well-known/acme-challenge/";
 const OCTET_STREAM: &str = "application/octet-stream";

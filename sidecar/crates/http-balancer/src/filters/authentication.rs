@@ -2,13 +2,14 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use super::{FilterAction, FilterContext, FilterResponse, Filters};
-use crate::{
-    auth::{AuthCheck, AuthContext, AuthDecision, AuthMethod},
-    context::{DownstreamPeer, OriginalClient},
+use sidecar_http_types::{
     message::RequestHead,
+    peer::{DownstreamPeer, OriginalClient},
     reply::Rejection,
 };
+
+use super::{FilterAction, FilterContext, FilterResponse, Filters};
+use crate::auth::{AuthCheck, AuthContext, AuthDecision, AuthMethod};
 
 /// A slot for the result of an asynchronous authentication step.
 pub(super) type PendingDecision = Rc<Cell<Option<AuthDecision>>>;

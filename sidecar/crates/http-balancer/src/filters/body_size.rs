@@ -1,8 +1,9 @@
 //! Rejects requests whose `Content-Length` exceeds the listener's limit. Chunked bodies are checked as they
 //! stream.
 
+use sidecar_http_types::{message::Framing, reply::Rejection};
+
 use super::{FilterAction, FilterContext, FilterResponse};
-use crate::{message::Framing, reply::Rejection};
 
 pub(super) fn on_request(context: &FilterContext<'_>) -> FilterAction<'static> {
     let max_bytes = context.settings.max_body_bytes;

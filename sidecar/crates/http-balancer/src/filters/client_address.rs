@@ -7,12 +7,12 @@
 use std::net::{IpAddr, SocketAddr};
 
 use crds::units::IpNetwork;
+use sidecar_http_types::{
+    message::RequestHead,
+    peer::{DownstreamPeer, OriginalClient},
+};
 
 use super::{FilterAction, FilterContext};
-use crate::{
-    context::{DownstreamPeer, OriginalClient},
-    message::RequestHead,
-};
 
 const X_FORWARDED_FOR: &str = "x-forwarded-for";
 const X_FORWARDED_PROTO: &str = "x-forwarded-proto";
@@ -95,7 +95,8 @@ mod tests {
         let networks = ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().unwrap());
         let mut request = RequestHead::default();
         request.parse(format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n").as_bytes()).unwrap().unwrap();
-        let peer = DownstreamPeer::with_address("10.0.0.9:1".parse().unwrap());
+        let mut peer = DownstreamPeer::default();
+        peer.address = Some("10.0.0.9:1".parse().unwrap());
         let OriginalClient { address, is_tls: secure } =
             TrustedProxies::new(&networks).resolve_original_client(&peer, &request);
         (address.unwrap().to_string(), secure)

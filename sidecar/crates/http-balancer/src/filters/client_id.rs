@@ -3,11 +3,12 @@
 //! Every listener strips a client-supplied header, even without TLS, because a backend cannot tell which
 //! listener a request came through.
 
-use super::{FilterAction, FilterContext, FilterResponse};
-use crate::{
+use sidecar_http_types::{
     message::{CLIENT_ID_HEADER, is_equivalent_header_name},
     reply::Rejection,
 };
+
+use super::{FilterAction, FilterContext, FilterResponse};
 
 pub(super) fn on_request(context: &mut FilterContext<'_>) -> FilterAction<'static> {
     let fields = &context.request.fields;

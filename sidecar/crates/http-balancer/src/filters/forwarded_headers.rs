@@ -12,11 +12,12 @@
 
 use std::{io::Write as _, net::IpAddr};
 
-use super::{FilterAction, FilterContext, FilterResponse};
-use crate::{
+use sidecar_http_types::{
     message::{ForwardedHeaderPolicy, RequestHead},
     reply::Rejection,
 };
+
+use super::{FilterAction, FilterContext, FilterResponse};
 
 const X_FORWARDED_FOR: &str = "x-forwarded-for";
 
@@ -160,8 +161,9 @@ fn last_forwarded_address(request: &RequestHead) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
+    use sidecar_http_types::message::RequestEdits;
+
     use super::*;
-    use crate::message::RequestEdits;
 
     /// Returns the headers added for a local or remote client.
     fn try_added_headers(fields: &str, address: &str, local: bool) -> Result<String, Rejection> {

@@ -4,12 +4,12 @@
 
 use crds::config::MinioCompatEndpoints;
 use http::StatusCode;
-
-use super::{FilterAction, FilterContext, FilterResponse, sidekick_page};
-use crate::{
+use sidecar_http_types::{
     message::Method,
     reply::{LocalReply, TEXT_CONTENT_TYPE},
 };
+
+use super::{FilterAction, FilterContext, FilterResponse, sidekick_page};
 
 /// An endpoint that the listener serves itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,10 +3,11 @@
 use std::time::Instant;
 
 use crds::mesh::EdgeProtocol;
+use sidecar_http_types::message::RequestHead;
 use sidecar_net::mesh::CallOutcome;
 
 use super::Filters;
-use crate::{context::RequestContext, message::RequestHead};
+use crate::context::RequestContext;
 
 pub(super) fn record(
     filters: &Filters,

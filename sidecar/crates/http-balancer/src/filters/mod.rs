@@ -27,6 +27,11 @@ use sidecar_base::problem::{Problem, ok_or_record};
 use sidecar_core::telemetry::{
     log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporters,
 };
+use sidecar_http_types::{
+    message::{ForwardedHeaderPolicy, RequestHead},
+    peer::{DownstreamPeer, OriginalClient},
+    reply::{LocalReply, Rejection},
+};
 use sidecar_net::{mesh::EdgeCounters, tls::TlsServer};
 
 pub(super) use self::authentication::{AuthorizedRequest, Reauthorization};
@@ -41,9 +46,6 @@ use self::{
 use super::{
     auth::{AccessSnapshot, AuthMethod, Authenticator, CredentialStores, TokenCache},
     cache::{CacheRegistry, HttpCacheLayer},
-    context::{DownstreamPeer, OriginalClient},
-    message::{ForwardedHeaderPolicy, RequestHead},
-    reply::{LocalReply, Rejection},
     retry::RetryPolicy,
     route::{ListenerRoutes, PublicRequestMatcher, RoutingSnapshot},
     settings::ListenerSettings,

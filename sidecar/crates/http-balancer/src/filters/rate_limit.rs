@@ -3,13 +3,13 @@
 use std::{net::IpAddr, sync::Arc, time::Instant};
 
 use crds::config::{self, RateLimitScope};
-use sidecar_net::limits::{RateLimit, RateLimitExceeded};
-
-use super::{FilterAction, FilterContext, FilterResponse};
-use crate::{
+use sidecar_http_types::{
     message::{CLIENT_ID_HEADER, is_equivalent_header_name},
     reply::Rejection,
 };
+use sidecar_net::limits::{RateLimit, RateLimitExceeded};
+
+use super::{FilterAction, FilterContext, FilterResponse};
 
 /// All rate limits of one listener.
 #[derive(Debug, Default)]

@@ -2,9 +2,9 @@
 //! trace is recorded, the sidecar adds its own span as the parent of the backend's span.
 
 use crds::config::Tracing;
+use sidecar_http_types::message::{HeaderFields, RequestHead};
 
 use super::{FilterAction, FilterContext};
-use crate::message::{HeaderFields, RequestHead};
 
 const TRACEPARENT: &str = "traceparent";
 /// The `tracestate` header. It is removed when a new trace starts, because it describes the old trace.
@@ -183,9 +183,9 @@ fn write_hex(mut value: u128, out: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use sidecar_http_types::message::RequestEdits;
 
     use super::*;
-    use crate::message::RequestEdits;
 
     const VALID: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 

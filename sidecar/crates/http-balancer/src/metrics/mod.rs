@@ -13,9 +13,9 @@ use std::{
 
 use http::StatusCode;
 use sidecar_core::telemetry::histogram::Histogram;
+use sidecar_http_types::{message::GrpcStatus, reply::RejectionCause};
 
 pub(super) use self::guards::{LimitViolationReporter, ProtectiveLimit};
-use super::{message::GrpcStatus, reply::RejectionCause};
 
 /// Reference point for timestamps that are stored in atomics.
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);

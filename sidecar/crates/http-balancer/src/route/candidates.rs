@@ -206,9 +206,9 @@ pub(super) fn compile_regex(text: &str, field: &str, problems: &mut Vec<Problem>
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, prelude::*};
+    use sidecar_http_types::message::RequestHead;
 
     use super::*;
-    use crate::message::RequestHead;
 
     /// Builds a match on up to two headers and two query parameters, each of which must be 1, 2 or either.
     fn route_match(is_post: Option<bool>, fields: &[(usize, usize)]) -> RouteMatch {

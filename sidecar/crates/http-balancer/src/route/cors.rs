@@ -1,8 +1,7 @@
 //! Answers CORS preflight requests and computes the CORS headers of other responses. Performs no I/O.
 
 use crds::config::{Cors, CorsOrigin};
-
-use crate::{
+use sidecar_http_types::{
     message::{RequestHead, ResponseHead},
     reply::{LocalReply, TEXT_CONTENT_TYPE},
 };

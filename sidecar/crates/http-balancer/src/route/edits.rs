@@ -1,12 +1,12 @@
 //! Compiled header and path edits that a route applies to requests and responses.
 
 use crds::config::{HeaderModifier, PathModifier};
-
-use super::path::split_target;
-use crate::{
+use sidecar_http_types::{
     message::{RequestHead, is_equivalent_header_name, parse_header_lines},
     reply::Rejection,
 };
+
+use super::path::split_target;
 
 /// The headers that a route sets, adds and removes.
 #[derive(Debug, Default)]

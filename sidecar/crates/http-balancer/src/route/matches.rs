@@ -3,13 +3,13 @@
 use crds::config::{PublicRequest, RouteMatch};
 use memchr::memmem;
 use sidecar_base::problem::Problem;
+use sidecar_http_types::message::RequestHead;
 
 use super::{
     path::{has_dots_or_fragment, normalize, split_target},
     table::RouteTable,
     view::RequestView,
 };
-use crate::message::RequestHead;
 
 /// Matches requests that are exempt from authentication. For safety, a path that a server could interpret
 /// differently never matches.

@@ -29,6 +29,10 @@ use std::{
 use crds::config::{BackendRef, BackendSource, HttpListener, HttpRoute, RouteTimeouts};
 use sidecar_base::{clock::since_epoch, problem::Problem};
 use sidecar_core::balance::{BackendPicker, SiteId};
+use sidecar_http_types::{
+    message::{Method, RequestHead, ResponseHead},
+    reply::{LocalReply, Rejection},
+};
 
 pub(super) use self::{
     counters::RouteCounters, matches::PublicRequestMatcher, mirror::Mirror, view::RequestView,
@@ -41,9 +45,7 @@ use self::{
 };
 use super::{
     context::{HasBackend, RequestContext},
-    message::{Method, RequestHead, ResponseHead},
     metrics::BackendCounters,
-    reply::{LocalReply, Rejection},
     retry::RetryPolicy,
     settings::{Timeouts, TotalTimeoutSetting},
 };

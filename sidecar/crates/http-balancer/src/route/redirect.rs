@@ -2,12 +2,12 @@
 
 use crds::config::{RedirectScheme, RequestRedirect};
 use http::StatusCode;
-
-use super::edits::PathEdit;
-use crate::{
+use sidecar_http_types::{
     message::RequestHead,
     reply::{LocalReply, TEXT_CONTENT_TYPE},
 };
+
+use super::edits::PathEdit;
 
 #[derive(Debug)]
 pub(super) struct Redirect {

@@ -112,8 +112,9 @@ fn affinity_hash(request: &RequestView<'_>, by: &SplitBy) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use sidecar_http_types::message::RequestHead;
+
     use super::*;
-    use crate::message::RequestHead;
 
     fn split(route: &str) -> TrafficSplit {
         TrafficSplit::new(&serde_yaml::from_str(&format!("{{name: a, {route}}}")).unwrap())

@@ -119,8 +119,9 @@ impl RouteTable {
 
 #[cfg(test)]
 mod tests {
+    use sidecar_http_types::message::RequestHead;
+
     use super::*;
-    use crate::message::RequestHead;
 
     fn table(matches: &str) -> RouteTable {
         let matches: Vec<Vec<RouteMatch>> = serde_yaml::from_str(matches).unwrap();

@@ -3,7 +3,9 @@
 
 use std::borrow::Cow;
 
-use crate::message::{CLIENT_ID_HEADER, RequestHead, is_equivalent_header_name, parse_header_lines};
+use sidecar_http_types::message::{
+    CLIENT_ID_HEADER, RequestHead, is_equivalent_header_name, parse_header_lines,
+};
 
 /// A request together with the identity of its sender.
 #[derive(Clone, Copy)]

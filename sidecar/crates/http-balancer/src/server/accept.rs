@@ -3,6 +3,7 @@
 
 use std::{future::poll_fn, io, pin::pin, rc::Rc, task::Poll};
 
+use sidecar_http_types::peer::DownstreamPeer;
 use sidecar_net::{AcceptedConnection, ConnectionPermit, Stream, maybe_accept_tls, proxy_protocol};
 
 use super::{
@@ -10,11 +11,7 @@ use super::{
     http1, http2,
     worker::HttpWorker,
 };
-use crate::{
-    context::{DownstreamPeer, RequestContext},
-    downstream::Downstream,
-    metrics::HandshakeKind,
-};
+use crate::{context::RequestContext, downstream::Downstream, metrics::HandshakeKind};
 
 /// A connection that is ready for requests, with its peer and the permit that counts it as open.
 type EstablishedConnection = (Stream, Rc<DownstreamPeer>, ConnectionPermit);

@@ -10,6 +10,10 @@ use std::{
 
 use crds::config::BackendDownResponse;
 use http2::PREFACE;
+use sidecar_http_types::{
+    message::{BadRequest, MAX_HEAD_BYTES, Method, RequestHead, Version},
+    reply::{self, LocalReply, Rejection},
+};
 use sidecar_net::{ConnectionPermit, buffer::SMALL_BUFFER_SIZE, pipe};
 use tokio::{
     io::AsyncWriteExt,
@@ -17,13 +21,7 @@ use tokio::{
 };
 
 use super::worker::HttpWorker;
-use crate::{
-    downstream::Downstream,
-    message::{BadRequest, MAX_HEAD_BYTES, Method, RequestHead, Version},
-    metrics::ProtectiveLimit,
-    reply::{self, LocalReply, Rejection},
-    upstream::PinnedConnection,
-};
+use crate::{downstream::Downstream, metrics::ProtectiveLimit, upstream::PinnedConnection};
 
 /// Time allowed for a request head to arrive, counted from its first byte.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);

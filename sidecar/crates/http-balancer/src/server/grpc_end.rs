@@ -1,11 +1,14 @@
 //! Completes a gRPC call whose response has started: determines its final status and reports failures to the
 //! client.
 
+use sidecar_http_types::{
+    message::{GrpcStatus, ResponseHead},
+    reply::{self, RejectionCause},
+};
+
 use super::connection::NextAction;
 use crate::{
     downstream::Downstream,
-    message::{GrpcStatus, ResponseHead},
-    reply::{self, RejectionCause},
     stream::{BodyPump, PeerReset, PumpError},
     upstream::UpstreamExchange,
 };

@@ -14,6 +14,7 @@ use std::{
 };
 
 use http2::Connection;
+use sidecar_http_types::peer::DownstreamPeer;
 use tokio::{task::unconstrained, time::Instant};
 
 use super::{
@@ -24,7 +25,7 @@ use super::{
     worker::HttpWorker,
 };
 use crate::{
-    context::{DownstreamPeer, RequestContext},
+    context::RequestContext,
     downstream::Downstream,
     stream::{
         BufferedStream, Transport,

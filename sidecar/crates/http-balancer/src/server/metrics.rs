@@ -17,17 +17,16 @@ use sidecar_core::{
         series::{Labels, MetricValue, encode_durations, encode_family},
     },
 };
+use sidecar_http_types::{message::GrpcStatus, reply::RejectionCause};
 use tokio::sync::watch;
 
 use crate::{
     auth,
     filters::{Filters, sidekick_page},
-    message::GrpcStatus,
     metrics::{
         BackendCounters, CacheResult, FailedHandshakes, HandshakeKind, LimitViolationReporter, MirrorResult,
         ProtectiveLimit, WorkerCounters, descriptors,
     },
-    reply::RejectionCause,
     route::ListenerRoutes,
 };
 

@@ -4,6 +4,7 @@
 use std::{future::pending, rc::Rc, time::Duration};
 
 use sidecar_core::balance::SiteId;
+use sidecar_http_types::{message::RequestEdits, peer::DownstreamPeer};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
@@ -11,9 +12,8 @@ use super::{
     worker::{HttpWorker, RequestBuffers, WorkerFilters},
 };
 use crate::{
-    context::{DownstreamPeer, RequestContext},
+    context::RequestContext,
     downstream::Downstream,
-    message::RequestEdits,
     metrics::MirrorResult,
     route::Mirror,
     settings::Timeouts,

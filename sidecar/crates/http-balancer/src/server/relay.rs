@@ -9,6 +9,10 @@ use std::{
 
 use http2::Reason;
 use sidecar_core::balance::AttemptOutcome;
+use sidecar_http_types::{
+    message::{ChunkError, Framing, RequestEdits, RequestHead, ResponseHead},
+    reply::RejectionCause,
+};
 use sidecar_net::buffer::LARGE_BUFFER_SIZE;
 
 use super::{
@@ -19,9 +23,7 @@ use super::{
 };
 use crate::{
     downstream::Downstream,
-    message::{ChunkError, Framing, RequestEdits, RequestHead, ResponseHead},
     metrics::ProtectiveLimit,
-    reply::RejectionCause,
     stream::{BodyPump, BufferedStream, NextOutput, PeerReset, PumpError, RequestUpload, UploadError},
     upstream::{ProgressTracker, ResumeContext, ResumePlan, UpstreamExchange, UpstreamRequest, forward},
 };

@@ -4,6 +4,11 @@
 use std::{future::poll_fn, pin::pin, rc::Rc, task::Poll};
 
 use http2::Reason;
+use sidecar_http_types::{
+    message::{BadRequest, GrpcStatus, RequestEdits, RequestHead, ResponseHead},
+    peer::DownstreamPeer,
+    reply::Rejection,
+};
 
 use super::{
     connection::{NextAction, ServerConnection},
@@ -14,14 +19,11 @@ use super::{
 use crate::{
     auth::AuthMethod,
     cache,
-    context::DownstreamPeer,
     filters::{
         AuthorizedRequest, FilterAction, FilterContext, FilterResponse, Filters, HeaderChanges,
         access_log::RequestLog,
     },
-    message::{BadRequest, GrpcStatus, RequestEdits, RequestHead, ResponseHead},
     metrics::ProtectiveLimit,
-    reply::Rejection,
     route::{RequestView, Route, RouteDecision, RoutedRequest},
     settings::ListenerSettings,
     stream::RequestUpload,

@@ -9,13 +9,13 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use sidecar_http_types::message::Framing;
 use tokio::io::AsyncWrite;
 
 use super::connection::NextAction;
 use crate::{
     context::RequestContext,
     downstream::Downstream,
-    message::Framing,
     stream::{BodyPump, BufferedStream, PumpError},
     upstream::UpstreamExchange,
 };

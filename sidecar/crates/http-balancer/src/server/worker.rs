@@ -13,6 +13,7 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption, Cache};
 use sidecar_core::balance::{BackendPicker, RetryBudget};
+use sidecar_http_types::message::{RequestHead, ResponseHead};
 use sidecar_net::{
     ListenerPhase, WorkerQueue,
     tls::{ClientAuthRegistry, TlsServer},
@@ -23,7 +24,6 @@ use tokio::{sync::watch, task::JoinSet};
 use crate::{
     auth::AccessSnapshot,
     filters::{FilterState, Filters, HeaderChanges},
-    message::{RequestHead, ResponseHead},
     metrics::{BackendCounters, FailedHandshakes, LimitViolationReporter, WorkerCounters},
     settings::ListenerSettings,
     stream::MirrorBufferUsage,

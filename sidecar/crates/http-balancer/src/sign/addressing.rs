@@ -8,8 +8,7 @@ use std::net::Ipv4Addr;
 
 use crds::config::{AwsSigv4, BackendSource, HttpListener};
 use sidecar_core::balance::Backend;
-
-use crate::message::{BadRequest, RequestEdits, RequestHead};
+use sidecar_http_types::message::{BadRequest, RequestEdits, RequestHead};
 
 /// Common top-level domains, which are not endpoints by themselves.
 const TOP_LEVEL_DOMAINS: [&str; 10] =

@@ -27,11 +27,11 @@ use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, per
 use sha2::{Digest, Sha256};
 use sidecar_base::problem::Problem;
 use sidecar_core::balance::Backend;
+use sidecar_http_types::message::{BadRequest, Framing, RequestEdits, RequestHead, ResponseHead};
 use sidecar_s3_cache::credentials::{self, RefreshingCredentials};
 
 use self::addressing::S3Endpoints;
 pub(super) use self::addressing::SignedAddress;
-use super::message::{BadRequest, Framing, RequestEdits, RequestHead, ResponseHead};
 
 /// Characters that are percent-encoded in the canonical path.
 const PATH_ENCODE_SET: &AsciiSet =

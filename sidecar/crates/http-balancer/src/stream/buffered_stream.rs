@@ -6,6 +6,7 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
+use sidecar_http_types::message::{Framing, RequestEdits, RequestHead, ResponseHead, Trailers};
 use sidecar_net::{
     buffer::{Buffer, SMALL_BUFFER_SIZE},
     is_missing_close_notify,
@@ -13,7 +14,6 @@ use sidecar_net::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{cached_body::CachedBodyStream, http2::UpstreamStream, transport::Transport};
-use crate::message::{Framing, RequestEdits, RequestHead, ResponseHead, Trailers};
 
 /// Bodies up to this size are copied into the output buffer after the head, which is cheaper than a vectored
 /// write.

@@ -10,6 +10,7 @@ use std::{
 };
 
 use http2::{Reason, StreamId};
+use sidecar_http_types::message::Trailers;
 use sidecar_net::{AsyncTcpStream, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -18,7 +19,6 @@ use super::{
     http2::{DownstreamStream, Http2BodyWriter, Http2Session, UpstreamStream},
     mirror::MirroredBody,
 };
-use crate::message::Trailers;
 
 #[derive(Debug)]
 pub(crate) enum Transport {

@@ -2,11 +2,12 @@
 
 use std::task::{Context, Poll, ready};
 
+use sidecar_http_types::message::{BadRequest, ChunkError, Framing, RequestHead};
+
 use super::{
     buffered_stream::BufferedStream,
     pump::{BodyPump, BodyTap, PumpError},
 };
-use crate::message::{BadRequest, ChunkError, Framing, RequestHead};
 
 /// The reason why the client's request body could not be forwarded.
 #[derive(Debug)]

@@ -8,12 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use sidecar_http_types::message::{
+    BadRequest, BadResponse, Framing, MAX_HEAD_BYTES, RequestHead, ResponseHead, Version,
+};
 use sidecar_net::buffer::SMALL_BUFFER_SIZE;
 
 use super::slow_response::SlowResponseAction;
 use crate::{
     downstream::Downstream,
-    message::{BadRequest, BadResponse, Framing, MAX_HEAD_BYTES, RequestHead, ResponseHead, Version},
     settings::{ExpiredTimeout, Timeouts},
     stream::{
         BufferedStream, NextOutput, PeerReset, RequestUpload, Transport, UnprocessedRequest, UploadError,

@@ -8,6 +8,7 @@ use std::{
 };
 
 use sidecar_core::balance::{AttemptOutcome, InFlightGuard};
+use sidecar_http_types::message::{GrpcStatus, ResponseHead};
 
 use super::{
     grpc_call::{ClientDeadline, GrpcCallGuard},
@@ -15,7 +16,6 @@ use super::{
     pool::{ConnectionPool, UpstreamConnection},
 };
 use crate::{
-    message::{GrpcStatus, ResponseHead},
     metrics::{BackendCounters, CacheCounters},
     stream::{BodyTap, BufferedStream, CachedBodyStream, PumpError, RequestUpload},
 };

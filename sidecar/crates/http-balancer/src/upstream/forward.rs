@@ -21,6 +21,12 @@ use sidecar_core::balance::{
     AttemptFailure, AttemptLog, AttemptOutcome, InFlightGuard, NextAttempt, PickHint, PickResult, SiteId,
     stable_hash,
 };
+use sidecar_http_types::{
+    message::{
+        BadRequest, BadResponse, GrpcStatus, MAX_SIGNED_BODY_BYTES, RequestEdits, RequestHead, ResponseHead,
+    },
+    reply::{Rejection, UNPROCESSED_HEADER},
+};
 use tokio::time::timeout;
 
 use super::{
@@ -37,11 +43,7 @@ use super::{
 };
 use crate::{
     downstream::Downstream,
-    message::{
-        BadRequest, BadResponse, GrpcStatus, MAX_SIGNED_BODY_BYTES, RequestEdits, RequestHead, ResponseHead,
-    },
     metrics::{BackendCounters, ProtectiveLimit},
-    reply::{Rejection, UNPROCESSED_HEADER},
     retry::{RetryPolicy, parse_pushback},
     sign::{self, PayloadHash, SignedAddress, Sigv4Signer, SiteSigners},
     stream::{BufferedStream, PeerReset, RequestUpload, UnprocessedRequest, UploadError},

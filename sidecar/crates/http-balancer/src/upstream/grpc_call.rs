@@ -4,12 +4,10 @@
 use std::{sync::Arc, time::Instant};
 
 use sidecar_core::balance::{AttemptOutcome, Backend};
+use sidecar_http_types::message::{GrpcStatus, RequestHead};
 
 use super::response_class::ResponseClass;
-use crate::{
-    message::{GrpcStatus, RequestHead},
-    metrics::BackendCounters,
-};
+use crate::metrics::BackendCounters;
 
 /// Counts a gRPC call in the backend's metrics when dropped. The call counts as canceled unless a status was
 /// set.

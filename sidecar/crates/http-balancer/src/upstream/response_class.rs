@@ -1,8 +1,7 @@
 //! Classifies responses for retries and backend health. Performs no I/O.
 
 use sidecar_core::balance::AttemptOutcome;
-
-use crate::message::ResponseHead;
+use sidecar_http_types::message::ResponseHead;
 
 /// Number of body bytes searched for the S3 error code. S3 error documents are shorter than this.
 pub(crate) const MAX_INSPECTED_BODY_BYTES: usize = 4 * 1024;
@@ -60,8 +59,9 @@ fn is_slow_down(response: &ResponseHead, body: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use sidecar_http_types::message::RequestHead;
+
     use super::*;
-    use crate::message::RequestHead;
 
     #[test]
     fn classifies_by_status_and_error_code() {

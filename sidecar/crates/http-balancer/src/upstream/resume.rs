@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use crate::message::{Framing, Method, RequestHead, ResponseHead};
+use sidecar_http_types::message::{Framing, Method, RequestHead, ResponseHead};
 
 /// Describes how to request and validate the rest of an interrupted response.
 #[derive(Debug, PartialEq, Eq)]

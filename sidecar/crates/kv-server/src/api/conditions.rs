@@ -4,7 +4,7 @@
 //! the same key concurrently.
 
 use gossip::Version;
-use sidecar_http_balancer::message::RequestHead;
+use sidecar_http_types::message::RequestHead;
 
 /// The result of evaluating a request's conditional headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,9 +13,7 @@ use std::{
 };
 
 use http::StatusCode;
-use sidecar_http_balancer::message::{
-    ChunkParser, ChunkSegment, Framing, MAX_HEAD_BYTES, RequestHead, Version,
-};
+use sidecar_http_types::message::{ChunkParser, ChunkSegment, Framing, MAX_HEAD_BYTES, RequestHead, Version};
 use sidecar_net::{
     AcceptedConnection, ConnectionPermit, DeadlineTimer, Stream,
     buffer::{Buffer, SMALL_BUFFER_SIZE},

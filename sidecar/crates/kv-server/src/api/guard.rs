@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use sidecar_http_balancer::message::RequestHead;
+use sidecar_http_types::message::RequestHead;
 
 /// The header that caused a request to be rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

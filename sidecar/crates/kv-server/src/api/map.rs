@@ -4,7 +4,7 @@ use std::{borrow::Cow, time::Duration};
 
 use gossip::{VersionedValue, WriteCondition, WriteError};
 use http::StatusCode;
-use sidecar_http_balancer::message::RequestHead;
+use sidecar_http_types::message::RequestHead;
 use tokio::time::Instant;
 
 use super::{

@@ -25,7 +25,7 @@ use std::{
 
 use gossip::MAX_VALUE_LEN;
 use http::StatusCode;
-use sidecar_http_balancer::message::RequestHead;
+use sidecar_http_types::message::RequestHead;
 use sidecar_net::{ListenerPhase, WorkerQueue};
 use slab::Slab;
 use tokio::{

@@ -27,13 +27,14 @@ pub use key_sets::JwksRegistry;
 use sidecar_base::{clock::since_epoch, problem::Problem, watched_file::sha256_digest};
 pub(crate) use stats::DESCRIPTORS;
 
+use sidecar_http_types::message::RequestHead;
+
 use self::{
     cache::VerifiedToken,
     key_set::{ED25519, KeySet},
     source::JwksSource,
 };
 use super::{AuthMethod, AuthorizedClient, claims::Claims, rules::AllowRules};
-use crate::message::RequestHead;
 
 const SUPPORTED_ALGORITHMS: [JwtAlgorithm; 9] = [
     JwtAlgorithm::RS256,

@@ -6,6 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use crds::config::{BearerIssuer, BearerTokens};
 use quick_cache::sync::Cache;
 use sidecar_base::watched_file::sha256_digest;
+use sidecar_http_types::message::RequestHead;
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{
@@ -18,13 +19,10 @@ use super::{
         CLOCK_SKEW_LEEWAY_SECS, check_audience, check_issuer, decode_unverified, signature_validator,
     },
 };
-use crate::{
-    auth::{
-        claims::Claims,
-        credentials::strip_bearer_prefix,
-        jwt::{JwtValidator, KeySetSnapshot, TokenError, unix_time_secs},
-    },
-    message::RequestHead,
+use crate::auth::{
+    claims::Claims,
+    credentials::strip_bearer_prefix,
+    jwt::{JwtValidator, KeySetSnapshot, TokenError, unix_time_secs},
 };
 
 const MAX_CACHED_TOKENS: usize = 1024;

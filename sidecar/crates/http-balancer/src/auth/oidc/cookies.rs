@@ -7,8 +7,7 @@
 use std::fmt::Write as _;
 
 use crds::config::{LoginCookies, SameSite};
-
-use crate::message::RequestHead;
+use sidecar_http_types::message::RequestHead;
 
 /// Default name of the session cookie.
 pub(super) const DEFAULT_COOKIE_NAME: &str = "_oauth2_proxy";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crds::config::{Oauth2Proxy, Oidc};
 use http::StatusCode;
+use sidecar_http_types::reply::{LocalReply, Rejection, TEXT_CONTENT_TYPE};
 
 use super::{
     OidcClient, SessionLookup, SessionUser, WWW_AUTHENTICATE_CHALLENGE,
@@ -18,10 +19,7 @@ use super::{
     },
     sign_out::sign_out,
 };
-use crate::{
-    auth::{AuthCheck, AuthContext, AuthMethod, rules::AllowRules},
-    reply::{LocalReply, Rejection, TEXT_CONTENT_TYPE},
-};
+use crate::auth::{AuthCheck, AuthContext, AuthMethod, rules::AllowRules};
 
 const DEFAULT_HEALTH_PATHS: [&[u8]; 2] = [b"/ping", b"/ready"];
 

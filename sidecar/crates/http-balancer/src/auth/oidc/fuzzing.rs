@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use sidecar_base::watched_file::FileContent;
 use sidecar_core::fuzzing::assert_no_secret_leak;
+use sidecar_http_types::message::RequestHead;
 
 use super::{
     attempt::LoginAttempt,
@@ -15,7 +16,6 @@ use super::{
     redirect::sanitize_target,
     session::Session,
 };
-use crate::message::RequestHead;
 
 static CIPHER: LazyLock<CookieCipher> =
     LazyLock::new(|| CookieCipher::parse("secret", b"not the secret of the corpus").unwrap());

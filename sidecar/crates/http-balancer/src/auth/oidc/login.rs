@@ -6,6 +6,7 @@ use std::{net::IpAddr, sync::Arc};
 use crds::config::{CodeChallengeMethod, Oidc, ProviderKind};
 use form_urlencoded::Serializer;
 use http::StatusCode;
+use sidecar_http_types::reply::LocalReply;
 
 use super::{
     OidcClient,
@@ -23,10 +24,7 @@ use super::{
     sign_out::sign_out_query,
     stats::LoginOutcome,
 };
-use crate::{
-    auth::{AuthCheck, AuthDecision, jwt::unix_time_secs, rules::AllowRules},
-    reply::LocalReply,
-};
+use crate::auth::{AuthCheck, AuthDecision, jwt::unix_time_secs, rules::AllowRules};
 
 const SHUTTING_DOWN: &str = "the sidecar is shutting down";
 

@@ -50,6 +50,7 @@ use sidecar_base::{
     weak_map::WeakMap,
 };
 use sidecar_core::shared_store::SharedStore;
+use sidecar_http_types::{message::RequestHead, reply::Rejection};
 use tokio::runtime::Handle;
 
 pub(super) use self::endpoints::{challenge, deny_user, match_endpoint, serve};
@@ -75,7 +76,6 @@ use super::{
     jwt::{JwksRegistry, unix_time_secs},
     rules::AllowRules,
 };
-use crate::{message::RequestHead, reply::Rejection};
 
 /// Maximum number of cached refresh results to follow from an outdated session cookie to the current session.
 /// The chain grows when a browser keeps sending its original cookie.

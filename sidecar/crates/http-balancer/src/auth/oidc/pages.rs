@@ -3,9 +3,9 @@
 
 use crds::config::SignInPage;
 use http::StatusCode;
+use sidecar_http_types::reply::{HTML_CONTENT_TYPE, LocalReply, Rejection, TEXT_CONTENT_TYPE, escape_xml};
 
 use super::{api::encode_component, request::BrowserRequest};
-use crate::reply::{HTML_CONTENT_TYPE, LocalReply, Rejection, TEXT_CONTENT_TYPE, escape_xml};
 
 pub(super) const JSON_CONTENT_TYPE: &str = "application/json";
 

@@ -3,8 +3,7 @@
 use crds::units::{HttpUrl, RedirectHost};
 use http::StatusCode;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-
-use crate::reply::{LocalReply, TEXT_CONTENT_TYPE};
+use sidecar_http_types::reply::{LocalReply, TEXT_CONTENT_TYPE};
 
 /// Maximum length of a redirect target, which has to fit into the login attempt's cookie.
 const MAX_REDIRECT_TARGET_LEN: usize = 1800;

@@ -7,15 +7,13 @@ use crds::{
     config::Oidc,
     units::{DnsName, HttpUrl},
 };
+use sidecar_http_types::message::{Method, RequestHead};
 
 use super::{
     cookies::{CookieAttributes, CookieJar, DEFAULT_COOKIE_NAME},
     redirect::{sanitize_target, sanitize_target_or_path},
 };
-use crate::{
-    auth::AuthContext,
-    message::{Method, RequestHead},
-};
+use crate::auth::AuthContext;
 
 pub(super) const CALLBACK_SUFFIX: &str = "/callback";
 

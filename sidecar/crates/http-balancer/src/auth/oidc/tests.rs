@@ -11,6 +11,7 @@ use std::{
 
 use serde_json::{Value, json};
 use sidecar_base::watched_file::FileContent;
+use sidecar_http_types::peer::DownstreamPeer;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -24,7 +25,6 @@ use super::{
     access::domain_matches, endpoints::static_page, headers::auth_response_headers, login::CallbackParams,
     request::is_loopback_host, *,
 };
-use crate::context::DownstreamPeer;
 
 /// An issuer with configurable responses to refresh requests.
 struct MockIssuer {
@@ -135,7 +135,7 @@ impl Fixture {
         let mut request = RequestHead::default();
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: _oauth2_proxy={cookie}\r\n\r\n");
         request.parse(head.as_bytes()).unwrap().unwrap();
-        let peer = DownstreamPeer::with_identity(None);
+        let peer = DownstreamPeer::default();
         self.oidc.lookup_session(&AuthContext {
             request: &request,
             peer: &peer,

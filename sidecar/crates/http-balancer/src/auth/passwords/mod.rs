@@ -16,11 +16,11 @@ use sidecar_base::{
     watched_file::{self, WatchedFile},
     weak_map::WeakMap,
 };
+use sidecar_http_types::reply::Rejection;
 use tokio::{runtime::Handle, sync::Semaphore, time::timeout};
 
 pub(super) use self::file::PasswordTable;
 use super::{AuthCheck, AuthContext, AuthDecision, AuthMethod, AuthorizedClient};
-use crate::reply::Rejection;
 
 /// Passes the username to the backend. Clients cannot set it.
 pub(super) const USER_HEADER: &str = "X-Forwarded-User";

@@ -4,6 +4,7 @@
 //! request is repeated with the condition, and must be denied again.
 
 use sidecar_core::balance::Backend;
+use sidecar_http_types::message::{Framing, RequestEdits, RequestHead, ResponseHead};
 
 use super::CacheForwarder;
 use crate::{
@@ -11,7 +12,6 @@ use crate::{
         compose, key,
         trust::{ServerId, Verdict},
     },
-    message::{Framing, RequestEdits, RequestHead, ResponseHead},
     metrics::BackendCounters,
     upstream::{self, ForwardError, UpstreamRequest},
 };

@@ -6,6 +6,7 @@
 
 use std::{mem, pin::pin, sync::Arc, time::Duration};
 
+use sidecar_http_types::message::{RequestEdits, ResponseHead};
 use tokio::time::timeout;
 
 use super::{
@@ -21,7 +22,6 @@ use crate::{
         record::ObjectRecord,
         request::{CacheAction, RequestedRange},
     },
-    message::{RequestEdits, ResponseHead},
     metrics::CacheResult,
     upstream::{ForwardError, UpstreamExchange, UpstreamRequest, body_range},
 };

@@ -11,6 +11,10 @@ mod write;
 
 use std::{rc::Rc, sync::Arc, time::Instant};
 
+use sidecar_http_types::{
+    message::{Method, RequestHead, ResponseHead},
+    reply::Rejection,
+};
 use sidecar_s3_cache::CacheKey;
 
 use super::{
@@ -19,8 +23,6 @@ use super::{
 };
 use crate::{
     downstream::Downstream,
-    message::{Method, RequestHead, ResponseHead},
-    reply::Rejection,
     stream::RequestUpload,
     upstream::{self, ForwardError, PinnedConnection, Upstream, UpstreamExchange, UpstreamRequest},
 };

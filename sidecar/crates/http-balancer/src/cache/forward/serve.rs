@@ -8,6 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use sidecar_http_types::message::{HeaderFields, Method, ResponseHead};
 use sidecar_s3_cache::{CacheRead, DiskRead, PendingLookup};
 use tokio::time::{Instant as Deadline, timeout, timeout_at};
 
@@ -20,7 +21,6 @@ use crate::{
         key,
         record::ObjectRecord,
     },
-    message::{HeaderFields, Method, ResponseHead},
     metrics::CacheResult,
     stream::CachedBodyStream,
     upstream::UpstreamExchange,

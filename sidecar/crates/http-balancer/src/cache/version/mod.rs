@@ -9,6 +9,7 @@ use std::{
 use crds::config::{CacheSettings, KmsObjectPolicy};
 use http::StatusCode;
 use sha2::{Digest, Sha256};
+use sidecar_http_types::message::{Framing, HeaderFields, RequestHead, ResponseHead};
 use sidecar_s3_cache::VersionId;
 
 use super::{
@@ -17,10 +18,7 @@ use super::{
     request::RequestedRange,
     vary::{self, BackendsSalt, VarySelector},
 };
-use crate::{
-    message::{Framing, HeaderFields, RequestHead, ResponseHead},
-    upstream::body_range,
-};
+use crate::upstream::body_range;
 
 /// Objects that were modified more recently than this are not cached. `Last-Modified` has a resolution of one
 /// second, so another change within the same second could go unnoticed.

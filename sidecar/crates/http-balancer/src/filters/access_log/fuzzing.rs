@@ -5,13 +5,14 @@
 use std::time::{Duration, SystemTime};
 
 use crds::config::AccessLogFormat;
+use sidecar_http_types::message::RequestHead;
 
 use super::{
     line::{self, LogRecord, RecordKind},
     redact::{DEFAULT_SECRET_PARAMS, QueryRedactor},
     span::{self, SpanDetails},
 };
-use crate::{filters::trace::TraceContext, message::RequestHead};
+use crate::filters::trace::TraceContext;
 
 /// The secret value that must never appear in the output.
 const SECRET_VALUE: &[u8] = b"5ecret-5ecret-5ecret";

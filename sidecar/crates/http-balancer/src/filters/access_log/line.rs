@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use crds::config::AccessLogFormat;
 use sidecar_core::telemetry::log_line::{AccessLogLine, QuotedValueWriter};
+use sidecar_http_types::message::GrpcStatus;
 
 use super::redact::QueryRedactor;
-use crate::message::GrpcStatus;
 
 /// Longer paths are truncated.
 const MAX_PATH_LEN: usize = 4096;

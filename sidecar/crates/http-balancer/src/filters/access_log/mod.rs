@@ -27,6 +27,7 @@ use sidecar_core::{
     probe::{HttpProbe, ProbeError, USER_AGENT},
     telemetry::{log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporter},
 };
+use sidecar_http_types::message::RequestHead;
 
 pub(super) use self::tap::ListenerTap;
 use self::{
@@ -35,7 +36,7 @@ use self::{
     span::SpanDetails,
 };
 use super::{FilterState, Filters, mesh_stats, trace::TraceContext};
-use crate::{context::RequestContext, message::RequestHead};
+use crate::context::RequestContext;
 
 /// A listener's access log: its format, filters and output.
 #[derive(Debug)]

@@ -4,9 +4,9 @@ use std::sync::OnceLock;
 
 use crds::config::{AccessLog, AccessLogFormat};
 use sidecar_core::telemetry::tap::{Tap, TappedRequest};
+use sidecar_http_types::message::RequestHead;
 
 use super::{RequestLog, line, redact::QueryRedactor};
-use crate::message::RequestHead;
 
 /// A listener's connection to the tap.
 #[derive(Debug, Default)]

@@ -6,9 +6,9 @@ use std::{
 };
 
 use http2::StreamId;
+use sidecar_http_types::message::{Framing, Trailers};
 
 use super::{fields, session::Http2Session};
-use crate::message::{Framing, Trailers};
 
 #[derive(Debug, Default)]
 pub(crate) struct Http2BodyWriter {

@@ -9,6 +9,7 @@ use std::{
 };
 
 use http2::{Reason, StreamId};
+use sidecar_http_types::message::{BadRequest, Framing, RequestHead, ResponseHead, Trailers};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{
@@ -16,7 +17,6 @@ use super::{
     fields,
     session::{Http2Session, recycle_head},
 };
-use crate::message::{BadRequest, Framing, RequestHead, ResponseHead, Trailers};
 
 /// Reads requests from and writes responses to an HTTP/2 client, in place of a socket.
 #[derive(Debug)]

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use http2::{Connection, DecodedHead, Event, HeaderField, HeaderWriter, PseudoHeaders, Settings};
+use sidecar_http_types::message::{Framing, RequestEdits, RequestHead, ResponseHead};
 
 use super::fields;
-use crate::message::{Framing, RequestEdits, RequestHead, ResponseHead};
 
 /// Fields that the two protocols represent differently, so they are not compared.
 const PROTOCOL_SPECIFIC_FIELDS: [&[u8]; 4] = [b"cookie", b"host", b"te", b"transfer-encoding"];

@@ -10,6 +10,7 @@ use std::{
 };
 
 use http2::{Connection, DecodedHead, Event, Reason, ResetCause, StreamId};
+use sidecar_http_types::message::Trailers;
 use tokio::{io::ReadBuf, time::Instant};
 
 use super::{
@@ -17,10 +18,7 @@ use super::{
     error::reset_to_io_error,
     fields,
 };
-use crate::{
-    message::Trailers,
-    metrics::{LimitViolationReporter, ProtectiveLimit},
-};
+use crate::metrics::{LimitViolationReporter, ProtectiveLimit};
 
 /// Maximum number of heads that a thread pools for reuse.
 const MAX_POOLED_HEADS: usize = 64;

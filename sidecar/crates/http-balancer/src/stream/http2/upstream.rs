@@ -9,6 +9,7 @@ use std::{
 };
 
 use http2::{Reason, StreamId};
+use sidecar_http_types::message::{Framing, RequestEdits, RequestHead, ResponseHead, Trailers};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{
@@ -18,7 +19,6 @@ use super::{
     fields,
     session::{Http2Session, recycle_head},
 };
-use crate::message::{Framing, RequestEdits, RequestHead, ResponseHead, Trailers};
 
 /// An HTTP/2 stream to a backend, carrying one request and its response.
 #[derive(Debug)]

@@ -2,7 +2,9 @@
 
 use std::io;
 
-use crate::{message::ChunkError, settings::ExpiredTimeout, stream::http2::PeerReset};
+use sidecar_http_types::message::ChunkError;
+
+use crate::{settings::ExpiredTimeout, stream::http2::PeerReset};
 
 /// The reason why a body transfer failed.
 #[derive(Debug, thiserror::Error)]

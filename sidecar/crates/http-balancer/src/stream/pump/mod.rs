@@ -16,6 +16,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use sidecar_http_types::message::{ChunkDefect, ChunkParser, ChunkSegment, Framing, Trailers};
 use sidecar_net::{
     buffer::{Buffer, LARGE_BUFFER_SIZE, SMALL_BUFFER_SIZE},
     is_missing_close_notify,
@@ -25,7 +26,6 @@ use sidecar_net::{
 pub(crate) use self::{error::PumpError, tap::BodyTap};
 use self::{replay::ReplayBuffer, tee::TeeTap};
 use super::buffered_stream::BufferedStream;
-use crate::message::{ChunkDefect, ChunkParser, ChunkSegment, Framing, Trailers};
 
 /// The bytes that follow the final data of a chunked body without trailers.
 const CHUNKED_TERMINATOR: &[u8] = b"\r\n0\r\n\r\n";

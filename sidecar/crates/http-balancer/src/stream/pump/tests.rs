@@ -1,5 +1,6 @@
 use std::{future::poll_fn, task::Waker};
 
+use sidecar_http_types::message::ChunkSegment;
 use testkit::wait_until;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -7,7 +8,6 @@ use tokio::{
 };
 
 use super::*;
-use crate::message::ChunkSegment;
 
 fn stream_pair() -> (BufferedStream, UnixStream) {
     let (ours, theirs) = UnixStream::pair().unwrap();

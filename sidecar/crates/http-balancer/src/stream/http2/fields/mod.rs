@@ -5,8 +5,7 @@ use std::io;
 
 use http::StatusCode;
 use http2::{Connection, DecodedHead, HeaderField, HeaderWriter, PseudoHeaders, StreamId};
-
-use crate::message::{
+use sidecar_http_types::message::{
     BadRequest, BadResponse, RequestEdits, RequestHead, RequestPseudoHeaders, ResponseHead, Trailers,
 };
 

@@ -1,6 +1,7 @@
 //! Table and property tests for converting heads between HTTP/1.1 and HTTP/2.
 
 use proptest::{collection::vec, prelude::*, sample::select};
+use sidecar_http_types::message::Framing;
 
 use super::{
     super::fuzzing::{
@@ -9,7 +10,6 @@ use super::{
     },
     *,
 };
-use crate::message::Framing;
 
 fn head_text(first_line: &str, fields: &[(&str, &str)]) -> String {
     fields.iter().fold(first_line.to_owned(), |text, (name, value)| format!("{text}\n{name}:{value}"))

@@ -94,12 +94,12 @@ impl Default for ChunkParser {
 
 impl ChunkParser {
     /// Creates a parser for a response body, which tolerates each [`ChunkDefect`].
-    pub(crate) fn lenient() -> Self {
+    pub fn lenient() -> Self {
         Self { lenient: true, ..Self::default() }
     }
 
     /// Returns the defect, if any, that must be repaired before consuming `next`.
-    pub(crate) fn framing_defect_at(&self, next_byte: Option<&u8>) -> Option<ChunkDefect> {
+    pub fn framing_defect_at(&self, next_byte: Option<&u8>) -> Option<ChunkDefect> {
         if !self.lenient {
             return None;
         }
@@ -119,7 +119,7 @@ impl ChunkParser {
     }
 
     /// Advances past a defect after the caller has dropped the whitespace or inserted the carriage return.
-    pub(crate) fn repair(&mut self, defect: ChunkDefect) -> Result<(), ChunkError> {
+    pub fn repair(&mut self, defect: ChunkDefect) -> Result<(), ChunkError> {
         let next = match defect {
             ChunkDefect::StrayWhitespace => {
                 self.count_metadata_byte(MAX_SIZE_LINE_LEN).map(|()| ChunkState::Padding)
@@ -130,12 +130,12 @@ impl ChunkParser {
     }
 
     /// Returns the number of data bytes left in the current chunk, or 0 if framing comes next.
-    pub(crate) fn data_remaining(&self) -> u64 {
+    pub fn data_remaining(&self) -> u64 {
         if self.state == ChunkState::Data { self.size } else { 0 }
     }
 
     /// Returns `true` once the last chunk has been read.
-    pub(crate) fn is_in_trailers(&self) -> bool {
+    pub fn is_in_trailers(&self) -> bool {
         matches!(
             self.state,
             ChunkState::Trailer
@@ -147,7 +147,7 @@ impl ChunkParser {
     }
 
     /// Returns `true` if a chunk size line comes next.
-    pub(crate) fn is_at_chunk_boundary(&self) -> bool {
+    pub fn is_at_chunk_boundary(&self) -> bool {
         self.state == ChunkState::Start
     }
 

@@ -19,22 +19,22 @@ mod summary;
 mod tests;
 mod trailers;
 
-pub(crate) use bad_request::BadRequest;
+pub use bad_request::BadRequest;
 pub use chunks::{ChunkDefect, ChunkError, ChunkParser, ChunkSegment};
-pub(crate) use fields::HeaderFields;
-pub(crate) use forwarded::{CLIENT_ID_HEADER, ForwardedHeaderPolicy};
+pub use fields::HeaderFields;
+pub use forwarded::{CLIENT_ID_HEADER, ForwardedHeaderPolicy};
 pub use framing::Framing;
-pub(crate) use grpc::GrpcStatus;
+pub use grpc::GrpcStatus;
 pub use request::{Method, RequestHead};
-pub(crate) use request::{RequestEdits, RequestPseudoHeaders};
-pub(crate) use response::{BadResponse, ResponseHead};
-pub(crate) use trailers::Trailers;
+pub use request::{RequestEdits, RequestPseudoHeaders};
+pub use response::{BadResponse, ResponseHead};
+pub use trailers::Trailers;
 
 /// Maximum size of a message head. A larger request gets a 431, and a larger response becomes a 502.
 pub const MAX_HEAD_BYTES: usize = 64 * 1024;
 
 /// Maximum size of a body that is buffered for signing.
-pub(crate) const MAX_SIGNED_BODY_BYTES: usize = 4 << 20;
+pub const MAX_SIGNED_BODY_BYTES: usize = 4 << 20;
 
 /// Extra capacity reserved with a head for the fields added while forwarding, to avoid a second allocation.
 const HEAD_EXTRA_CAPACITY: usize = 128;
@@ -66,7 +66,7 @@ pub fn parse_header_lines(text: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 
 /// Returns `true` if an application could treat the two header names as equal. CGI and WSGI expose headers as
 /// variables, and cannot distinguish `_` from `-`.
-pub(crate) fn is_equivalent_header_name(name: &[u8], other: &str) -> bool {
+pub fn is_equivalent_header_name(name: &[u8], other: &str) -> bool {
     let normalize = |byte: &u8| if *byte == b'_' { b'-' } else { byte.to_ascii_lowercase() };
     name.len() == other.len() && other.as_bytes().iter().map(normalize).eq(name.iter().map(normalize))
 }

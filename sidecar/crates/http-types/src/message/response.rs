@@ -19,7 +19,7 @@ use super::{
 
 /// A parsed response head. Reused between responses.
 #[derive(Debug, Default)]
-pub(crate) struct ResponseHead {
+pub struct ResponseHead {
     pub fields: HeaderFields,
     /// The status code, from 100 to 999.
     pub status: u16,
@@ -27,7 +27,7 @@ pub(crate) struct ResponseHead {
     /// Whether the backend connection can be reused.
     pub keep_alive: bool,
     /// Whether the backend requests or confirms connection-based authentication.
-    pub(crate) uses_connection_auth: bool,
+    pub uses_connection_auth: bool,
     reason_phrase: Range<usize>,
     /// The content length, if the response states it more than once.
     duplicated_content_length: Option<u64>,
@@ -42,7 +42,7 @@ pub(crate) struct ResponseHead {
 
 /// An invalid response that cannot be forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadResponse {
+pub enum BadResponse {
     #[error("its response is not valid HTTP/1.1: {0}")]
     Syntax(&'static str),
     #[error("its response head is larger than {} KiB, has more than {MAX_FIELDS} fields, or lists more than \
@@ -59,11 +59,7 @@ pub(crate) enum BadResponse {
 impl ResponseHead {
     /// Parses the head of the response to `request` from the start of `bytes`. Returns its length, or `None`
     /// if it is incomplete.
-    pub(crate) fn parse(
-        &mut self,
-        bytes: &[u8],
-        request: &RequestHead,
-    ) -> Result<Option<usize>, BadResponse> {
+    pub fn parse(&mut self, bytes: &[u8], request: &RequestHead) -> Result<Option<usize>, BadResponse> {
         match self.parse_with_capacity::<INITIAL_FIELD_CAPACITY>(bytes, request) {
             Err(BadResponse::HeadTooLarge) => self.parse_with_capacity::<MAX_FIELDS>(bytes, request),
             parsed => parsed,
@@ -105,7 +101,7 @@ impl ResponseHead {
 
     /// Builds the head from decoded HTTP/2 headers, which must contain only bytes that are valid in HTTP/1.1.
     /// `end_stream` means that no body follows.
-    pub(crate) fn load_decoded<'a>(
+    pub fn load_decoded<'a>(
         &mut self,
         status: StatusCode,
         fields: impl Iterator<Item = HeaderField<'a>>,
@@ -194,17 +190,17 @@ impl ResponseHead {
     }
 
     /// Returns `true` if the server timed out waiting for a request and is closing the connection.
-    pub(crate) fn is_408_with_close(&self) -> bool {
+    pub fn is_408_with_close(&self) -> bool {
         self.status == 408 && !self.keep_alive
     }
 
     /// Returns `true` for an informational (1xx) response that precedes the final one.
-    pub(crate) fn is_interim(&self) -> bool {
+    pub fn is_interim(&self) -> bool {
         self.status < 200 && self.status != 101
     }
 
     /// Removes the headers named in `removed` and appends the complete header `lines`.
-    pub(crate) fn edit_headers(&mut self, removed: &[String], lines: &[u8]) {
+    pub fn edit_headers(&mut self, removed: &[String], lines: &[u8]) {
         self.removed_headers.extend_from_slice(removed);
         self.added_headers.extend_from_slice(lines);
     }
@@ -214,7 +210,7 @@ impl ResponseHead {
     }
 
     /// Appends a header for the client.
-    pub(crate) fn add_header(&mut self, name: &str, value: &str) {
+    pub fn add_header(&mut self, name: &str, value: &str) {
         for part in [name, ": ", value, "\r\n"] {
             self.added_headers.extend_from_slice(part.as_bytes());
         }
@@ -230,7 +226,7 @@ impl ResponseHead {
     }
 
     /// Calls `add` with each header to send to an HTTP/2 client.
-    pub(crate) fn for_each_http2_field<'a>(&'a self, mut add: impl FnMut(HeaderField<'a>)) {
+    pub fn for_each_http2_field<'a>(&'a self, mut add: impl FnMut(HeaderField<'a>)) {
         let (omit_length, has_length) =
             (self.omits_content_length() || self.is_grpc_trailers_only(), Cell::new(false));
         let omit = |kind, name: &[u8]| match kind {
@@ -256,7 +252,7 @@ impl ResponseHead {
 
     /// Serializes the head for the client that sent `request`. `framing` is the downstream framing, which may
     /// differ from the backend's: for example, an HTTP/1.0 client does not support chunks.
-    pub(crate) fn write(&self, out: &mut Vec<u8>, request: &RequestHead, framing: Framing, close: bool) {
+    pub fn write(&self, out: &mut Vec<u8>, request: &RequestHead, framing: Framing, close: bool) {
         out.reserve(self.fields.as_bytes().len() + HEAD_EXTRA_CAPACITY);
         out.extend_from_slice(b"HTTP/1.1 ");
         let digit = |value: u16| b'0' + (value % 10) as u8;
@@ -297,7 +293,7 @@ impl ResponseHead {
     }
 
     /// Returns the status of a Trailers-Only response.
-    pub(crate) fn grpc_status(&self) -> Option<GrpcStatus> {
+    pub fn grpc_status(&self) -> Option<GrpcStatus> {
         self.fields.get("grpc-status").map(GrpcStatus::parse)
     }
 }

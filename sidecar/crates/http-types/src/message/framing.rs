@@ -52,7 +52,7 @@ impl Framing {
 
     /// Returns the framing to use downstream. HTTP/1.0 clients do not support chunks, and HTTP/1.1 clients
     /// need them to detect a truncated body.
-    pub(crate) fn for_client(self, version: Version) -> Self {
+    pub fn for_client(self, version: Version) -> Self {
         match (version, self) {
             (Version::Http10, Self::Chunked) => Self::UntilClose,
             (Version::Http11, Self::UntilClose) => Self::Chunked,

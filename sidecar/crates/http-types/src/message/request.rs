@@ -49,7 +49,7 @@ pub enum Method {
 /// The parts of a request that the client's signature covers. Adding, changing or removing them would
 /// invalidate the signature. The sidecar never verifies the signature itself.
 #[derive(Debug)]
-pub(crate) struct SignatureCoverage<'a> {
+pub struct SignatureCoverage<'a> {
     request: &'a RequestHead,
     signed_headers_from_authorization: &'a [u8],
     signed_headers_from_query: Cow<'a, [u8]>,
@@ -91,9 +91,9 @@ pub struct RequestHead {
     /// Whether the client waits for `100 Continue` before sending the body.
     pub expects_continue: bool,
     /// Whether the request authenticates its connection, as NTLM and Negotiate do.
-    pub(crate) uses_connection_auth: bool,
+    pub uses_connection_auth: bool,
     /// Whether this is a native gRPC call, which requires HTTP/2. gRPC-Web does not count.
-    pub(crate) is_grpc_call: bool,
+    pub is_grpc_call: bool,
     /// Whether the request arrived over HTTP/2.
     pub(super) is_http2: bool,
     /// Whether the request has both a `Content-Length` and trailers. HTTP/1.1 needs chunked encoding to
@@ -120,7 +120,7 @@ pub struct RequestEdits<'a> {
     /// Replaces the client's host, unless the client signed it.
     pub host: Option<&'a str>,
     /// Lowercase names of headers to omit.
-    pub(crate) omitted_headers: &'a [&'a str],
+    pub omitted_headers: &'a [&'a str],
     /// Headers that backends must never receive from a client. Matched case-insensitively.
     pub stripped_headers: &'a [String],
     /// Headers that the request's route removes or replaces.
@@ -130,10 +130,10 @@ pub struct RequestEdits<'a> {
     /// Replaces the client's path and query.
     pub path: Option<&'a [u8]>,
     /// Complete header lines to append.
-    pub(crate) extra_lines: &'a [u8],
+    pub extra_lines: &'a [u8],
     /// The header lines of a new signature that replaces the client's. If set, headers that the client signed
     /// may be changed.
-    pub(crate) signature_lines: Option<&'a [u8]>,
+    pub signature_lines: Option<&'a [u8]>,
 }
 
 /// The headers that make up an AWS signature.
@@ -352,7 +352,7 @@ impl RequestHead {
 
     /// Returns `true` if the request is safe to send twice: it has a safe method, no body and no upgrade.
     /// NTLM and Negotiate requests are excluded, because repeating one counts as a failed login.
-    pub(crate) fn is_replayable(&self) -> bool {
+    pub fn is_replayable(&self) -> bool {
         matches!(self.method, Method::Get | Method::Head | Method::Options)
             && self.framing == Framing::None
             && !self.requests_upgrade
@@ -364,7 +364,7 @@ impl RequestHead {
     }
 
     /// Returns `true` if the client expects a gRPC or gRPC-Web response.
-    pub(crate) fn is_grpc(&self) -> bool {
+    pub fn is_grpc(&self) -> bool {
         self.fields
             .get("content-type")
             .is_some_and(|content_type| content_type.starts_with(b"application/grpc"))
@@ -385,7 +385,7 @@ impl RequestHead {
     }
 
     /// Returns the host to send upstream: the override in `edits`, unless the client signed its own host.
-    pub(crate) fn upstream_host<'a>(&'a self, edits: &RequestEdits<'a>) -> &'a [u8] {
+    pub fn upstream_host<'a>(&'a self, edits: &RequestEdits<'a>) -> &'a [u8] {
         let client_host = self.host();
         let can_override =
             || client_host.is_empty() || edits.signature_lines.is_some() || !self.signature().covers_host();
@@ -394,7 +394,7 @@ impl RequestHead {
     }
 
     /// Like [`Self::upstream_host`], but returns the `:authority` for an HTTP/2 backend.
-    pub(crate) fn upstream_authority<'a>(&'a self, edits: &RequestEdits<'a>) -> &'a [u8] {
+    pub fn upstream_authority<'a>(&'a self, edits: &RequestEdits<'a>) -> &'a [u8] {
         match self.raw_authority() {
             Some(authority) if edits.host.is_none() => authority,
             _ => self.upstream_host(edits),
@@ -403,7 +403,7 @@ impl RequestHead {
 
     /// Returns `true` if the request cannot work without its upgrade, as with WebSocket. TLS upgrades
     /// (RFC 2817) are optional, although some clients offer one on every request.
-    pub(crate) fn needs_upgrade(&self) -> bool {
+    pub fn needs_upgrade(&self) -> bool {
         let is_tls =
             |protocol: &[u8]| protocol.get(..4).is_some_and(|name| name.eq_ignore_ascii_case(b"TLS/"));
         self.requests_upgrade && !self.fields.values_by_kind(ProxyHeader::Upgrade).all(is_tls)
@@ -411,11 +411,7 @@ impl RequestHead {
 
     /// Calls `add` with each header to send to an HTTP/2 backend. `Host` is left out in favor of
     /// `:authority`.
-    pub(crate) fn for_each_http2_field<'a>(
-        &'a self,
-        edits: RequestEdits<'a>,
-        mut add: impl FnMut(HeaderField<'a>),
-    ) {
+    pub fn for_each_http2_field<'a>(&'a self, edits: RequestEdits<'a>, mut add: impl FnMut(HeaderField<'a>)) {
         let omit = |kind: ProxyHeader, name: &[u8]| {
             matches!(kind, ProxyHeader::Host | ProxyHeader::TransferEncoding) || edits.should_omit(name)
         };
@@ -486,7 +482,7 @@ impl RequestHead {
 
     /// Returns `true` if the signature covers headers that HTTP/2 forbids, so that forwarding over HTTP/2
     /// would invalidate it.
-    pub(crate) fn signature_requires_http1(&self) -> bool {
+    pub fn signature_requires_http1(&self) -> bool {
         let mut fields = self.fields.http1_only_names().peekable();
         fields.peek().is_some() && {
             let signature = self.signature();
@@ -495,7 +491,7 @@ impl RequestHead {
     }
 
     /// Overwrites `copy` with this request as a backend would receive it after `edits`.
-    pub(crate) fn copy_to(&self, copy: &mut Self, edits: RequestEdits<'_>) -> Result<(), BadRequest> {
+    pub fn copy_to(&self, copy: &mut Self, edits: RequestEdits<'_>) -> Result<(), BadRequest> {
         let path = edits.path.unwrap_or_else(|| self.path());
         let is_rooted = path.starts_with(b"/") || path == b"*";
         let root: &[u8] = if is_rooted { b"" } else { b"/" };
@@ -513,7 +509,7 @@ impl RequestHead {
 
     /// Extracts only the method, path and host from an invalid request head. Returns `false` if even those
     /// cannot be parsed.
-    pub(crate) fn parse_partial(&mut self, bytes: &[u8]) -> bool {
+    pub fn parse_partial(&mut self, bytes: &[u8]) -> bool {
         *self = Self::default();
         let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let first = lines.by_ref().find(|line| !line.is_empty()).unwrap_or_default();
@@ -533,7 +529,7 @@ impl RequestHead {
     }
 
     /// Parses the `grpc-timeout` header.
-    pub(crate) fn grpc_timeout(&self) -> Option<Duration> {
+    pub fn grpc_timeout(&self) -> Option<Duration> {
         let (unit, digits) = self.fields.get("grpc-timeout")?.split_last()?;
         let count = u64::from(str::from_utf8(digits).ok()?.parse::<u32>().ok()?);
         match unit {
@@ -548,7 +544,7 @@ impl RequestHead {
     }
 
     /// Returns the parts of this request that the client's signature covers.
-    pub(crate) fn signature(&self) -> SignatureCoverage<'_> {
+    pub fn signature(&self) -> SignatureCoverage<'_> {
         let path = self.path();
         let query = memchr(b'?', path).map_or(&[][..], |at| &path[at..]);
         let mut header_lists =
@@ -601,7 +597,7 @@ fn visible_ascii_prefix(text: &[u8]) -> &[u8] {
 
 impl SignatureCoverage<'_> {
     /// Returns `true` if the header `name` is signed, so it must not be changed, added or removed.
-    pub(crate) fn covers(&self, name: &[u8]) -> bool {
+    pub fn covers(&self, name: &[u8]) -> bool {
         let matches_name = |candidate: &[u8]| candidate.eq_ignore_ascii_case(name);
         let in_list = |list: &[u8]| !list.is_empty() && list.split(|byte| *byte == b';').any(matches_name);
         let in_quotes = |value: &[u8]| {
@@ -621,7 +617,7 @@ impl SignatureCoverage<'_> {
     }
 
     /// Returns `true` if the path and query are signed. AWS signatures always cover them.
-    pub(crate) fn covers_target(&self) -> bool {
+    pub fn covers_target(&self) -> bool {
         let names = ["@path", "@target-uri", "@request-target", "(request-target)"];
         !self.signed_headers_from_authorization.is_empty()
             || self.is_presigned_url()
@@ -629,7 +625,7 @@ impl SignatureCoverage<'_> {
     }
 
     /// Returns `true` for a presigned URL, which any client that has it can use.
-    pub(crate) fn is_presigned_url(&self) -> bool {
+    pub fn is_presigned_url(&self) -> bool {
         !self.signed_headers_from_query.is_empty() || self.is_presigned_v2()
     }
 
@@ -647,7 +643,7 @@ impl SignatureCoverage<'_> {
     }
 
     /// Returns `true` if the authorization header holds a request signature rather than a reusable secret.
-    pub(crate) fn is_in_authorization(&self) -> bool {
+    pub fn is_in_authorization(&self) -> bool {
         !self.signed_headers_from_authorization.is_empty() || self.cavage_credentials().next().is_some()
     }
 

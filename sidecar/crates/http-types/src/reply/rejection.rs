@@ -21,7 +21,7 @@ const INSUFFICIENT_SCOPE_HEADER: &str =
 
 /// Why the sidecar answers a request with an error instead of a backend's response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Rejection {
+pub enum Rejection {
     #[error("{0}")]
     BadRequest(#[from] BadRequest),
     /// No site has a live backend. `reasons` has one reason per line.
@@ -74,7 +74,7 @@ pub(crate) enum Rejection {
 
 /// The category of a rejection, as reported in the access log and in metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RejectionCause {
+pub enum RejectionCause {
     BadRequest,
     BodyTooLarge,
     RateLimited,
@@ -92,7 +92,7 @@ pub(crate) enum RejectionCause {
 }
 
 impl RejectionCause {
-    pub(crate) const ALL: [Self; 14] = [
+    pub const ALL: [Self; 14] = [
         Self::BadRequest,
         Self::BodyTooLarge,
         Self::RateLimited,
@@ -109,7 +109,7 @@ impl RejectionCause {
         Self::AuthUnavailable,
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::BadRequest => "BadRequest",
             Self::BodyTooLarge => "BodyTooLarge",
@@ -131,13 +131,13 @@ impl RejectionCause {
 
 impl Rejection {
     /// Returns [`Self::ObjectChanged`] as an S3 error, whose message S3 clients display.
-    pub(crate) fn object_changed() -> Self {
+    pub fn object_changed() -> Self {
         let rejection = Box::new(Self::ObjectChanged);
         let body = format!("<Error><Code>PreconditionFailed</Code><Message>{rejection}</Message></Error>\n");
         Self::WithBody { rejection, content_type: XML_CONTENT_TYPE, body }
     }
 
-    pub(crate) fn status(&self) -> StatusCode {
+    pub fn status(&self) -> StatusCode {
         match self {
             Self::BadRequest(error) => error.status(),
             Self::SignedHeaderConflict { .. } => StatusCode::BAD_REQUEST,
@@ -158,7 +158,7 @@ impl Rejection {
         }
     }
 
-    pub(crate) fn cause(&self) -> RejectionCause {
+    pub fn cause(&self) -> RejectionCause {
         match self {
             Self::BadRequest(_) | Self::SignedHeaderConflict { .. } => RejectionCause::BadRequest,
             Self::BodyTooLarge { .. } => RejectionCause::BodyTooLarge,
@@ -179,13 +179,13 @@ impl Rejection {
     }
 
     /// Returns `true` if no backend was available, or if all attempts failed or timed out.
-    pub(crate) fn is_backend_failure(&self) -> bool {
+    pub fn is_backend_failure(&self) -> bool {
         matches!(self, Self::NoBackend { .. } | Self::BackendsFailed { .. } | Self::TimedOut { .. })
     }
 
     /// Builds the local reply. If `resource` (the request path) is set, the reply is the S3 error
     /// `BackendDown`.
-    pub(crate) fn to_reply(&self, resource: Option<&[u8]>) -> LocalReply {
+    pub fn to_reply(&self, resource: Option<&[u8]>) -> LocalReply {
         if let Self::WithBody { rejection, content_type, body } = self {
             return LocalReply { content_type, body: body.clone(), ..rejection.to_reply(None) };
         }

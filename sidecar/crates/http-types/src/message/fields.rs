@@ -200,7 +200,7 @@ impl HeaderFields {
     }
 
     /// Returns the raw bytes of the head.
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.raw
     }
 
@@ -211,7 +211,7 @@ impl HeaderFields {
 
     /// Returns `true` if any field name has this length. Callers use it to cheaply rule out a rare header
     /// before comparing names.
-    pub(crate) fn has_name_of_length(&self, length: usize) -> bool {
+    pub fn has_name_of_length(&self, length: usize) -> bool {
         self.fields.iter().any(|field| (field.name_end - field.start) as usize == length)
     }
 
@@ -224,12 +224,12 @@ impl HeaderFields {
     }
 
     /// Returns the `ETag` if it is a strong validator.
-    pub(crate) fn strong_etag(&self) -> Option<&[u8]> {
+    pub fn strong_etag(&self) -> Option<&[u8]> {
         self.get("etag").filter(|etag| etag.len() > 2 && etag.starts_with(b"\"") && etag.ends_with(b"\""))
     }
 
     /// Returns the name and value of each end-to-end field, in order.
-    pub(crate) fn end_to_end(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub fn end_to_end(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let is_end_to_end =
             |field: &&FieldEntry| !field.kind.is_hop_by_hop() && !self.is_listed_in_connection(field);
         self.fields.iter().filter(is_end_to_end).map(|field| (self.name(field), self.value(field)))

@@ -9,17 +9,17 @@ pub(super) const MAX_TRAILERS_BYTES: u32 = MAX_HEAD_BYTES as u32;
 
 /// Trailers as complete HTTP/1.1 lines, without the final empty line.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) struct Trailers(Vec<u8>);
+pub struct Trailers(Vec<u8>);
 
 /// The trailers are too large, or one of them would affect framing or routing if it were mistaken for a
 /// header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("its trailers are malformed or too large")]
-pub(crate) struct BadTrailers;
+pub struct BadTrailers;
 
 impl Trailers {
     /// Appends a decoded HTTP/2 trailer.
-    pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) -> Result<(), BadTrailers> {
+    pub fn add(&mut self, name: &[u8], value: &[u8]) -> Result<(), BadTrailers> {
         if is_forbidden_trailer_name(name)
             || self.0.len() + name.len() + value.len() > MAX_TRAILERS_BYTES as usize
         {
@@ -32,7 +32,7 @@ impl Trailers {
     }
 
     /// Fails if the trailers contain a field that clients must not send.
-    pub(crate) fn check_request(&self) -> Result<(), BadTrailers> {
+    pub fn check_request(&self) -> Result<(), BadTrailers> {
         if !self.is_empty() && self.iter().any(|(name, _)| is_reserved_for_sidecar(name)) {
             Err(BadTrailers)
         } else {
@@ -41,28 +41,28 @@ impl Trailers {
     }
 
     /// Appends raw bytes that the chunk parser has validated.
-    pub(crate) fn extend_raw(&mut self, text: &[u8]) {
+    pub fn extend_raw(&mut self, text: &[u8]) {
         self.0.extend_from_slice(text);
     }
 
     /// Removes the final empty line after the last call to [`Self::extend_raw`].
-    pub(crate) fn finish(&mut self) {
+    pub fn finish(&mut self) {
         self.0.truncate(self.0.len().saturating_sub(2));
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         parse_header_lines(&self.0)
     }
 
-    pub(crate) fn grpc_status(&self) -> Option<GrpcStatus> {
+    pub fn grpc_status(&self) -> Option<GrpcStatus> {
         let field = self.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"grpc-status"));
         field.map(|(_, value)| GrpcStatus::parse(value))
     }

@@ -67,7 +67,7 @@ pub enum BadRequest {
 
 impl BadRequest {
     /// Returns `true` if the end of the body is unknown, so the start of the next request cannot be found.
-    pub(crate) fn is_body_end_unknown(self) -> bool {
+    pub fn is_body_end_unknown(self) -> bool {
         matches!(
             self,
             Self::MalformedChunks | Self::ChunkMetadataTooLarge | Self::TruncatedBody | Self::BodyTimeout

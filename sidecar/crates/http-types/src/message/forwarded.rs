@@ -3,7 +3,7 @@
 use super::is_equivalent_header_name;
 
 /// The request header that carries the identity from the verified client certificate.
-pub(crate) const CLIENT_ID_HEADER: &str = "sidecar-client-id";
+pub const CLIENT_ID_HEADER: &str = "sidecar-client-id";
 
 /// Selects which incoming `X-Forwarded-*`, `X-Real-IP` and `Forwarded` headers are passed upstream.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub enum ForwardedHeaderPolicy {
 }
 
 impl ForwardedHeaderPolicy {
-    pub(crate) fn should_strip(self, name: &[u8]) -> bool {
+    pub fn should_strip(self, name: &[u8]) -> bool {
         let is_candidate = match self {
             Self::KeepAll => false,
             Self::StripUnderscored => name.contains(&b'_'),

@@ -25,23 +25,23 @@ const STATUS_CODES: [(&str, u16); 17] = [
 
 /// The result of a gRPC call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct GrpcStatus(u8);
+pub struct GrpcStatus(u8);
 
 impl GrpcStatus {
-    pub(crate) const COUNT: usize = STATUS_CODES.len();
+    pub const COUNT: usize = STATUS_CODES.len();
 
-    pub(crate) const OK: Self = Self(0);
-    pub(crate) const CANCELLED: Self = Self(1);
-    pub(crate) const UNKNOWN: Self = Self(2);
-    pub(crate) const DEADLINE_EXCEEDED: Self = Self(4);
+    pub const OK: Self = Self(0);
+    pub const CANCELLED: Self = Self(1);
+    pub const UNKNOWN: Self = Self(2);
+    pub const DEADLINE_EXCEEDED: Self = Self(4);
     pub(crate) const PERMISSION_DENIED: Self = Self(7);
-    pub(crate) const RESOURCE_EXHAUSTED: Self = Self(8);
+    pub const RESOURCE_EXHAUSTED: Self = Self(8);
     pub(crate) const UNIMPLEMENTED: Self = Self(12);
-    pub(crate) const INTERNAL: Self = Self(13);
-    pub(crate) const UNAVAILABLE: Self = Self(14);
+    pub const INTERNAL: Self = Self(13);
+    pub const UNAVAILABLE: Self = Self(14);
     pub(crate) const UNAUTHENTICATED: Self = Self(16);
 
-    pub(crate) fn all() -> impl Iterator<Item = Self> {
+    pub fn all() -> impl Iterator<Item = Self> {
         (0..Self::COUNT as u8).map(Self)
     }
 
@@ -52,7 +52,7 @@ impl GrpcStatus {
     }
 
     /// Returns the status that a client reports for a stream that was reset with this error code.
-    pub(crate) fn from_reset(reason: Reason) -> Self {
+    pub fn from_reset(reason: Reason) -> Self {
         match reason {
             Reason::CANCEL => Self::CANCELLED,
             Reason::REFUSED_STREAM => Self::UNAVAILABLE,
@@ -62,17 +62,17 @@ impl GrpcStatus {
         }
     }
 
-    pub(crate) fn code(self) -> u8 {
+    pub fn code(self) -> u8 {
         self.0
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         STATUS_CODES[usize::from(self.0)].0
     }
 
     /// Returns the equivalent HTTP status, which classifies the call as a success, client error or server
     /// error.
-    pub(crate) fn http_status(self) -> u16 {
+    pub fn http_status(self) -> u16 {
         STATUS_CODES[usize::from(self.0)].1
     }
 }

@@ -1,0 +1,87 @@
+//! The client of a connection or request.
+
+use std::{
+    cell::OnceCell,
+    net::{IpAddr, SocketAddr},
+    rc::Rc,
+    sync::Arc,
+};
+
+use sidecar_net::{
+    HopChain, Stream,
+    mesh::Caller,
+    tls::{CertificateNames, ClientAuthorization, ClientPolicyId},
+};
+
+/// The remote end of a downstream connection.
+#[derive(Debug, Default)]
+pub struct DownstreamPeer {
+    /// `None` for Unix socket clients.
+    pub address: Option<SocketAddr>,
+    /// Identity from the client certificate that the TLS handshake verified.
+    pub identity: Option<CertificateNames>,
+    client_id: Option<Box<str>>,
+    /// The authenticated caller, if the connection arrived through a mesh tunnel.
+    pub mesh_caller: Option<Arc<Caller>>,
+    /// Tracks whether the client's certificate is still accepted after the listener's TLS settings change.
+    pub cert_authorization: Rc<ClientAuthorization>,
+    /// Whether the connection uses TLS.
+    pub is_tls: bool,
+    /// Listeners of this process that the connection has already traversed, for loop detection.
+    pub traversed_listeners: Option<Arc<HopChain>>,
+    address_string: OnceCell<String>,
+}
+
+/// The client that originated a request: the direct peer, or a client behind a trusted proxy.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct OriginalClient {
+    /// `None` for Unix socket clients.
+    pub address: Option<IpAddr>,
+    /// Whether the client used TLS, even if a proxy in front terminated it.
+    pub is_tls: bool,
+}
+
+impl DownstreamPeer {
+    /// Creates the peer of a new connection. `address` is the client address, possibly taken from a PROXY
+    /// protocol header. For `policy`, see [`ClientAuthorization::new`].
+    pub fn new(
+        stream: &Stream,
+        address: Option<SocketAddr>,
+        hops: Option<Arc<HopChain>>,
+        policy: Option<ClientPolicyId>,
+    ) -> Self {
+        let identity = stream.peer_identity();
+        Self {
+            traversed_listeners: hops,
+            address,
+            client_id: identity.as_ref().and_then(CertificateNames::client_id),
+            identity,
+            mesh_caller: stream.mesh_caller().cloned(),
+            cert_authorization: ClientAuthorization::new(stream.peer_certificates(), policy),
+            is_tls: stream.is_tls(),
+            address_string: OnceCell::new(),
+        }
+    }
+
+    /// Returns the identity from the client certificate, or else from the mesh tunnel. The certificate does not
+    /// count if a configuration reload has since turned off its verification.
+    pub fn client_id(&self) -> Option<&str> {
+        match &self.client_id {
+            Some(id) if self.cert_authorization.is_client_cert_verification_enabled() => Some(id),
+            _ => Some(self.mesh_caller.as_ref()?.client_id()),
+        }
+    }
+
+    pub fn as_original_client(&self) -> OriginalClient {
+        OriginalClient { address: self.address.map(|address| address.ip()), is_tls: self.is_tls }
+    }
+
+    /// Returns the client's address for a log message.
+    pub fn describe(&self) -> &str {
+        self.address_str().unwrap_or("a Unix socket")
+    }
+
+    pub fn address_str(&self) -> Option<&str> {
+        self.address.map(|address| self.address_string.get_or_init(|| address.to_string()).as_str())
+    }
+}
