@@ -14,6 +14,7 @@ use crds::{
 };
 use k8s_openapi::api::{core::v1::Endpoints, discovery::v1::EndpointSlice};
 use serde::{Serialize, de::DeserializeOwned};
+use sidecar_auth::fuzzing as auth;
 use sidecar_core::fuzzing::{NamedFuzzTarget, assert_no_secret_leak};
 use sidecar_core::{
     config,
@@ -44,11 +45,11 @@ use top_view::fuzzing as top;
 use crate::command::fuzzing as command;
 
 const TARGETS: [NamedFuzzTarget; 35] = [
-    ("api-keys", http::api_keys),
+    ("api-keys", auth::api_keys),
     ("chunks", message::chunks),
     ("command-line", command::fuzz_command_line),
     ("config", fuzz_config),
-    ("cookie-secrets", http::cookie_secrets),
+    ("cookie-secrets", auth::cookie_secrets),
     ("endpoints", fuzz_endpoints),
     ("exposition", top::fuzz_metrics),
     ("forwarded", http::forwarded_lines),
@@ -57,13 +58,13 @@ const TARGETS: [NamedFuzzTarget; 35] = [
     ("headers-file", fuzz_headers_file),
     ("http2-frames", http2::fuzzing::fuzz_frames),
     ("http2-head", http2::fuzzing::fuzz_header_block),
-    ("key-set", http::key_set),
+    ("key-set", auth::key_set),
     ("kv-peer", kv::fuzz_peer),
     ("kv-snapshot", kv::fuzz_snapshot),
-    ("login-cookies", http::login_cookies),
-    ("login-query", http::login_query),
-    ("login-session", http::login_session),
-    ("password-file", http::password_file),
+    ("login-cookies", auth::login_cookies),
+    ("login-query", auth::login_query),
+    ("login-session", auth::login_session),
+    ("password-file", auth::password_file),
     ("postgres-client", postgres::check_client_message),
     ("postgres-server", postgres::check_server_messages),
     ("protocol-detection", mesh::protocol_detection),
@@ -74,7 +75,7 @@ const TARGETS: [NamedFuzzTarget; 35] = [
     ("response-head", message::response_head),
     ("site", command::fuzz_site_argument),
     ("stored-response", cache::fuzz_index_decoding),
-    ("token", http::token),
+    ("token", auth::token),
     ("trace", http::trace),
     ("tunnel-header", mesh::tunnel_header),
     ("units", fuzz_units),

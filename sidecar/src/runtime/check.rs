@@ -5,13 +5,14 @@ use std::io;
 
 use crds::config::{HttpListener, WeightedSource};
 use prometheus_client::registry::Registry;
+use sidecar_auth::CredentialStores;
 use sidecar_base::problem::ok_or_record;
 use sidecar_core::{
     balance::HealthChecks,
     config::{LineIndex as FileLines, Problem, RuntimeConfig, ValidatedListener},
     telemetry::{log_writer::AccessLogWriter, spans::SpanExporters},
 };
-use sidecar_http_balancer::{CacheRegistry, CredentialStores, HttpChallenge, SharedServices};
+use sidecar_http_balancer::{CacheRegistry, HttpChallenge, SharedServices};
 use sidecar_kv_server as kv;
 use sidecar_net::{ListenerEndpoint, tls::TlsStore};
 use sidecar_s3_cache::{Cache, DiskSettings, credentials};

@@ -198,10 +198,13 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     }
     let tls = net::tls::TlsStore::register(&mut registry);
     let dns = Arc::new(SystemDns::default());
-    let key_sets = http::JwksRegistry::register(&mut registry, tls.clone(), dns.clone());
-    let oidc_clients = http::OidcClients::register(&mut registry);
-    let credential_stores =
-        http::CredentialStores { key_sets, oidc_clients, ..http::CredentialStores::default() };
+    let key_sets = sidecar_auth::JwksRegistry::register(&mut registry, tls.clone(), dns.clone());
+    let oidc_clients = sidecar_auth::OidcClients::register(&mut registry);
+    let credential_stores = sidecar_auth::CredentialStores {
+        key_sets,
+        oidc_clients,
+        ..sidecar_auth::CredentialStores::default()
+    };
     tasks.spawn(stop.clone().run_until_cancelled_owned(credential_stores.clone().watch()));
     let log_writer =
         AccessLogWriter::start(io::stdout(), &mut registry).map_err(RuntimeError::ThreadSpawn)?;

@@ -5,9 +5,6 @@ use std::net::Ipv4Addr;
 use sidecar_http_types::message::{BadRequest, RequestEdits, RequestHead, ResponseHead};
 
 pub use super::{
-    auth::fuzzing::{
-        api_keys, cookie_secrets, key_set, login_cookies, login_query, login_session, password_file, token,
-    },
     filters::access_log::fuzzing::redaction,
     stream::http2::fuzzing::{h2_request, h2_response},
 };

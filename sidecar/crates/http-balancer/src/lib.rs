@@ -4,7 +4,6 @@
 //! Worker threads share only snapshots and counters. A request is never retried unless that is safe, and a
 //! truncated body never looks complete to its receiver.
 
-mod auth;
 mod cache;
 mod context;
 mod downstream;
@@ -23,8 +22,6 @@ mod upstream;
 /// ALPN protocols that a TLS listener offers, in order of preference.
 pub const ALPN: &[&[u8]] = &[b"h2", b"http/1.1"];
 
-pub use auth::split_list;
-pub use auth::{ApiKeyFiles, CredentialStores, JwksRegistry, OidcClients, PasswordFiles};
 pub use cache::CacheRegistry;
 pub use filters::{Filters, HttpChallenge, SharedServices};
 pub use server::metric_groups;

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, ffi::OsString};
 
 use clap::{Arg, ArgAction, Command};
-use sidecar_http_balancer::split_list;
+use sidecar_auth::split_list;
 use toml::de::{DeTable, DeValue};
 
 use super::{

@@ -2,6 +2,7 @@
 
 use std::{cell::Cell, rc::Rc};
 
+use sidecar_auth::{AuthCheck, AuthContext, AuthDecision, AuthMethod};
 use sidecar_http_types::{
     message::RequestHead,
     peer::{DownstreamPeer, OriginalClient},
@@ -9,7 +10,6 @@ use sidecar_http_types::{
 };
 
 use super::{FilterAction, FilterContext, FilterResponse, Filters};
-use crate::auth::{AuthCheck, AuthContext, AuthDecision, AuthMethod};
 
 /// A slot for the result of an asynchronous authentication step.
 pub(super) type PendingDecision = Rc<Cell<Option<AuthDecision>>>;

@@ -23,6 +23,7 @@ pub use acme_challenge::HttpChallenge;
 use arc_swap::ArcSwapOption;
 use crds::config::{HttpListener, Tracing};
 use futures::future::LocalBoxFuture;
+use sidecar_auth::{AccessSnapshot, AuthMethod, Authenticator, CredentialStores, TokenCache};
 use sidecar_base::problem::{Problem, ok_or_record};
 use sidecar_core::telemetry::{
     log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporters,
@@ -44,7 +45,6 @@ use self::{
     trace::TraceContext,
 };
 use super::{
-    auth::{AccessSnapshot, AuthMethod, Authenticator, CredentialStores, TokenCache},
     cache::{CacheRegistry, HttpCacheLayer},
     retry::RetryPolicy,
     route::{ListenerRoutes, PublicRequestMatcher, RoutingSnapshot},

@@ -21,7 +21,6 @@ use sidecar_http_types::{message::GrpcStatus, reply::RejectionCause};
 use tokio::sync::watch;
 
 use crate::{
-    auth,
     filters::{Filters, sidekick_page},
     metrics::{
         BackendCounters, CacheResult, FailedHandshakes, HandshakeKind, LimitViolationReporter, MirrorResult,
@@ -318,8 +317,8 @@ pub fn metric_groups() -> [MetricGroup; 5] {
                 .chain(backends)
                 .collect(),
         },
-        MetricGroup { title: "Token verification keys", metrics: auth::DESCRIPTORS.to_vec() },
-        MetricGroup { title: "Login", metrics: auth::LOGIN_DESCRIPTORS.to_vec() },
+        MetricGroup { title: "Token verification keys", metrics: sidecar_auth::DESCRIPTORS.to_vec() },
+        MetricGroup { title: "Login", metrics: sidecar_auth::LOGIN_DESCRIPTORS.to_vec() },
         MetricGroup {
             title: "At `/.prometheus/metrics` of a listener that has sidekick's paths",
             metrics: sidekick_page::DESCRIPTORS.to_vec(),

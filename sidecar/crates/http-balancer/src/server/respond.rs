@@ -4,6 +4,7 @@
 use std::{future::poll_fn, pin::pin, rc::Rc, task::Poll};
 
 use http2::Reason;
+use sidecar_auth::AuthMethod;
 use sidecar_http_types::{
     message::{BadRequest, GrpcStatus, RequestEdits, RequestHead, ResponseHead},
     peer::DownstreamPeer,
@@ -17,7 +18,6 @@ use super::{
     worker::{HttpWorker, InflightRequest, RequestBuffers, WorkerFilters},
 };
 use crate::{
-    auth::AuthMethod,
     cache,
     filters::{
         AuthorizedRequest, FilterAction, FilterContext, FilterResponse, Filters, HeaderChanges,

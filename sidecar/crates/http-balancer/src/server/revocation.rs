@@ -6,13 +6,11 @@ use std::{
 };
 
 use futures::future::LocalBoxFuture;
+use sidecar_auth::AuthMethod;
 use tokio::time::{Sleep, sleep};
 
 use super::worker::{HttpWorker, REVOCATION_GRACE_PERIOD};
-use crate::{
-    auth::AuthMethod,
-    filters::{AuthorizedRequest, Reauthorization},
-};
+use crate::filters::{AuthorizedRequest, Reauthorization};
 
 /// Reauthorizes one request whenever the rules or credentials change.
 pub(super) struct RevocationWatch<'a> {

@@ -12,6 +12,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption, Cache};
+use sidecar_auth::AccessSnapshot;
 use sidecar_core::balance::{BackendPicker, RetryBudget};
 use sidecar_http_types::message::{RequestHead, ResponseHead};
 use sidecar_net::{
@@ -22,7 +23,6 @@ use slab::Slab;
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
-    auth::AccessSnapshot,
     filters::{FilterState, Filters, HeaderChanges},
     metrics::{BackendCounters, FailedHandshakes, LimitViolationReporter, WorkerCounters},
     settings::ListenerSettings,

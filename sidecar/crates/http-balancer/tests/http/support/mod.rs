@@ -25,13 +25,13 @@ use prometheus_client::registry::Registry;
 pub(crate) use recorder::RecordingBackend;
 pub(crate) use reference::ReferenceProxy;
 use serde_json::{Value, json};
+use sidecar_auth::{CredentialStores, JwksRegistry};
 use sidecar_core::{
     balance::{BackendSet, Endpoint, HealthChecks, SiteInput},
     telemetry::{log_writer::AccessLogWriter, spans::SpanExporters},
 };
 use sidecar_http_balancer::{
-    CacheRegistry, CredentialStores, Filters, HttpChallenge, HttpMetrics, JwksRegistry, Listener,
-    ListenerResources, SharedServices,
+    CacheRegistry, Filters, HttpChallenge, HttpMetrics, Listener, ListenerResources, SharedServices,
 };
 use sidecar_net::{Workers, dns::SystemDns};
 use testkit::free_port;
@@ -170,7 +170,7 @@ impl TestSidecar {
         let tls = sidecar_net::tls::TlsStore::default();
         let dns = Arc::new(SystemDns::default());
         let sets = JwksRegistry::register(&mut registry, tls.clone(), dns.clone());
-        let oidc_clients = sidecar_http_balancer::OidcClients::register(&mut registry);
+        let oidc_clients = sidecar_auth::OidcClients::register(&mut registry);
         let keyring = CredentialStores { key_sets: sets, oidc_clients, ..CredentialStores::default() };
         let keyring_task = AbortOnDropHandle::new(tokio::spawn(keyring.clone().watch()));
         let exporters = SpanExporters::register(&mut registry, tls, dns, TaskTracker::new());

@@ -1,0 +1,121 @@
+//! oauth2-proxy's access rules: allowed email addresses and groups, and the allowlists in the query of an auth
+//! subrequest.
+
+use std::{any::Any, collections::HashSet, sync::Arc};
+
+use crds::config::Oauth2Proxy;
+use sidecar_base::{
+    problem::Problem,
+    watched_file::{FileContent, WatchedFile},
+};
+
+use crate::{claims::Claims, split_list};
+
+/// The query parameters that restrict `/oauth2/auth`, and the claim that each one checks.
+const ALLOWLIST_PARAMS: [(&str, &str); 3] =
+    [("allowed_groups", "groups"), ("allowed_emails", "email"), ("allowed_email_domains", "email")];
+
+/// The default value allows every user.
+#[derive(Default)]
+pub(super) struct AccessList {
+    /// Lowercase endings of the allowed addresses. `None` if addresses are not restricted.
+    email_suffixes: Option<Vec<String>>,
+    email_file: Option<WatchedFile<EmailList>>,
+    groups: Vec<String>,
+}
+
+/// Lowercase email addresses.
+struct EmailList(HashSet<String>);
+
+impl FileContent for EmailList {
+    const MAX_BYTES: u64 = 16 << 20;
+
+    /// Reads the first comma-separated field of each line. Lines that start with `#` are comments.
+    fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem> {
+        let text = std::str::from_utf8(bytes)
+            .map_err(|_| Problem::new(format!("{path} is not UTF-8"), "list one email address per line"))?;
+        let fields = text
+            .lines()
+            .filter_map(|line| line.split(',').next())
+            .map(|field| field.trim().trim_matches('"'));
+        Ok(Self(
+            fields
+                .filter(|field| !field.is_empty() && !field.starts_with('#'))
+                .map(str::to_lowercase)
+                .collect(),
+        ))
+    }
+}
+
+impl AccessList {
+    pub(super) fn new(settings: &Oauth2Proxy) -> Result<Self, Problem> {
+        let suffix = |domain: &String| match domain.strip_prefix("*.").or(domain.strip_prefix('.')) {
+            Some(parent) => format!(".{parent}").to_lowercase(),
+            None => format!("@{domain}").to_lowercase(),
+        };
+        let emails = settings.allowed_emails.as_ref();
+        let file = emails.and_then(|emails| emails.file.as_deref()).map(WatchedFile::load).transpose();
+        Ok(Self {
+            email_suffixes: emails.map(|emails| emails.domains.iter().map(suffix).collect()),
+            email_file: file.map_err(|problem| problem.with_path_prefix("oauth2Proxy.allowedEmails.file"))?,
+            groups: settings.allowed_groups.clone(),
+        })
+    }
+
+    pub(super) fn allows_email(&self, email: Option<&str>) -> bool {
+        let Some(suffixes) = &self.email_suffixes else { return true };
+        let Some(email) = email.map(str::to_lowercase) else { return false };
+        email.matches('@').count() == 1 && suffixes.iter().any(|suffix| email.ends_with(suffix))
+            || self.email_file.as_ref().is_some_and(|file| file.current().0.contains(&email))
+    }
+
+    pub(super) fn allows_groups(&self, claims: &Claims) -> bool {
+        self.groups.is_empty()
+            || claims.values("groups").iter().any(|group| self.groups.iter().any(|allowed| allowed == group))
+    }
+
+    /// Returns the current contents of the email file. Callers compare the pointer to detect a change.
+    pub(super) fn snapshot(&self) -> Option<Arc<dyn Any>> {
+        Some(Arc::<EmailList>::clone(&self.email_file.as_ref()?.current()))
+    }
+
+    /// Checks the email file for changes now.
+    pub(super) fn refresh(&self) {
+        let Some(file) = &self.email_file else { return };
+        match file.refresh() {
+            None => {}
+            Some(Ok(_)) => tracing::info!(file = file.path(), "reloaded allowed email addresses"),
+            Some(Err(error)) => {
+                tracing::error!(%error, "failed to reload allowed email addresses; keeping the previous ones")
+            }
+        }
+    }
+}
+
+/// Returns `true` if the claims satisfy every `allowed_*` parameter in the query.
+pub(super) fn claims_match_query_allowlists(query: &[u8], claims: &Claims) -> bool {
+    form_urlencoded::parse(query).all(|(name, list)| {
+        let Some((_, claim)) = ALLOWLIST_PARAMS.iter().find(|(parameter, _)| name == *parameter) else {
+            return true;
+        };
+        let is_match = |value: &str, entry: &str| match &*name {
+            "allowed_email_domains" => {
+                value.rsplit_once('@').is_some_and(|(_, domain)| domain_matches(domain, entry))
+            }
+            _ => value == entry,
+        };
+        // A malformed list allows no one.
+        let allowed = split_list(&list).unwrap_or_default();
+        claims.values(claim).iter().any(|value| allowed.iter().any(|entry| is_match(value, entry.trim())))
+    })
+}
+
+/// Returns `true` if `domain` equals `pattern`. A pattern that starts with `.` or `*.` also matches
+/// subdomains.
+pub(super) fn domain_matches(domain: &str, pattern: &str) -> bool {
+    let parent_domain = pattern.trim_start_matches('*').strip_prefix('.');
+    let rest = domain.len().checked_sub(parent_domain.unwrap_or(pattern).len());
+    let Some((rest, end)) = rest.and_then(|rest| domain.split_at_checked(rest)) else { return false };
+    end.eq_ignore_ascii_case(parent_domain.unwrap_or(pattern))
+        && (rest.is_empty() || parent_domain.is_some() && rest.ends_with('.'))
+}
