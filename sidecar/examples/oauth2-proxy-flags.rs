@@ -3,5 +3,5 @@
 use std::io::{self, Write};
 
 fn main() -> io::Result<()> {
-    io::stdout().write_all(sidecar::command::render_oauth2_proxy_flags().as_bytes())
+    io::stdout().write_all(sidecar_auth::oauth2_proxy::render_flag_table().as_bytes())
 }

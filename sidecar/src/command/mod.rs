@@ -32,11 +32,11 @@ use anyhow::Context;
 pub(crate) use balance::fuzzing;
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 use clap_complete::Shell;
+use sidecar_auth::oauth2_proxy;
 use sidecar_core::{flags::duration, telemetry::log};
 use sidecar_net::wildcard_address;
 
 use self::help::HelpLayout;
-pub use self::login::render_flag_table as render_oauth2_proxy_flags;
 use crate::{redirect, runtime};
 
 /// Local load balancer for HTTP, TCP and UDP, with a key-value store and an S3 cache.
@@ -77,10 +77,10 @@ struct StandaloneL4Command {
 
 /// Login proxy for an application: `sidecar login`, invoked as oauth2-proxy
 #[derive(Debug, Parser)]
-#[command(name = OAUTH2_PROXY_PROGRAM_NAME, version, examples = login::EXAMPLES)]
+#[command(name = OAUTH2_PROXY_PROGRAM_NAME, version, examples = oauth2_proxy::EXAMPLES)]
 struct Oauth2ProxyCommand {
     #[command(flatten)]
-    login: login::LoginArgs,
+    login: oauth2_proxy::LoginArgs,
 }
 
 /// Copy files to and from the key-value store: `sidecar conf`, invoked as conf
@@ -114,8 +114,8 @@ enum SidecarSubcommand {
     #[command(examples = l4::EXAMPLES)]
     L4(l4::L4Args),
     /// Require a login in front of an application (replaces oauth2-proxy)
-    #[command(version, examples = login::EXAMPLES)]
-    Login(Box<login::LoginArgs>),
+    #[command(version, examples = oauth2_proxy::EXAMPLES)]
+    Login(Box<oauth2_proxy::LoginArgs>),
     /// Serve a replicated key-value store over HTTP (replaces k8s-gossipcar)
     #[command(examples = kv::EXAMPLES)]
     Kv(kv::KvArgs),
@@ -296,14 +296,14 @@ impl SidecarCommand {
         }
         if program == OAUTH2_PROXY_PROGRAM_NAME {
             let flags =
-                login::merge_settings(arguments.drain(1..).collect(), &Oauth2ProxyCommand::command())?;
+                oauth2_proxy::merge_settings(arguments.drain(1..).collect(), &Oauth2ProxyCommand::command())?;
             let proxy: Oauth2ProxyCommand =
                 parse_without_env([OAUTH2_PROXY_PROGRAM_NAME.into()].into_iter().chain(flags).collect())?;
             return Ok(Self { action: SidecarSubcommand::Login(Box::new(proxy.login)) });
         }
         if arguments.get(1).is_some_and(|action| action == "login") {
             let flags =
-                login::merge_settings(arguments.drain(2..).collect(), &Oauth2ProxyCommand::command())?;
+                oauth2_proxy::merge_settings(arguments.drain(2..).collect(), &Oauth2ProxyCommand::command())?;
             arguments.extend(flags);
             return parse_without_env(arguments);
         }

@@ -13,7 +13,6 @@ mod external;
 pub mod fuzzing;
 mod jwt;
 mod keys;
-mod list;
 mod oidc;
 mod passwords;
 mod pattern;
@@ -41,8 +40,7 @@ use self::{
 pub use self::{
     decision::{AuthCheck, AuthContext, AuthDecision, AuthMethod},
     jwt::{DESCRIPTORS, JwksRegistry, TokenCache},
-    list::split_list,
-    oidc::{DESCRIPTORS as LOGIN_DESCRIPTORS, OidcClients},
+    oidc::{DESCRIPTORS as LOGIN_DESCRIPTORS, OidcClients, oauth2_proxy::command as oauth2_proxy},
 };
 
 /// How long reauthorization of an in-flight request may wait for an unavailable key set or authorization

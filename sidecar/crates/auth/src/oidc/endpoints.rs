@@ -8,10 +8,8 @@ use http::StatusCode;
 use sidecar_http_types::reply::{LocalReply, Rejection, TEXT_CONTENT_TYPE};
 
 use super::{
-    OidcClient, SessionLookup, SessionUser, WWW_AUTHENTICATE_CHALLENGE,
-    access::claims_match_query_allowlists,
-    exemptions::is_trusted_client,
-    login,
+    OidcClient, SessionLookup, SessionUser, WWW_AUTHENTICATE_CHALLENGE, login,
+    oauth2_proxy::{access::claims_match_query_allowlists, exemptions::is_trusted_client},
     pages::{ErrorPages, JSON_CONTENT_TYPE, sign_in_page, with_json},
     redirect::redirect_response,
     request::{

@@ -17,7 +17,7 @@ use super::{
     discovery::{IssuerEndpoints, discover},
     error_response::{GrantType, IssuerError, issuer_failure},
     identity::{IssuedIdentity, TokenResponse, apply_claim_mapping, checks_email_verified},
-    providers::Provider,
+    oauth2_proxy::providers::Provider,
     secrets::ClientCredentials,
     token::TokenRequest,
     verifier::{CLOCK_SKEW_LEEWAY_SECS, check_audience, check_issuer, decode_unverified},

@@ -4,7 +4,6 @@
 //! The sidecar keeps no long-lived user state: sessions are stored in encrypted cookies. Requests to the
 //! issuer run as tasks on the control runtime, so they finish even if the browser disconnects.
 
-mod access;
 mod api;
 mod attempt;
 mod bearer;
@@ -13,15 +12,13 @@ mod cookies;
 mod discovery;
 mod endpoints;
 mod error_response;
-mod exemptions;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
-mod headers;
 mod identity;
 mod issuer;
 mod login;
+pub(super) mod oauth2_proxy;
 mod pages;
-mod providers;
 mod redirect;
 mod refresh;
 mod replicas;
@@ -56,14 +53,16 @@ use tokio::runtime::Handle;
 pub(super) use self::endpoints::{challenge, deny_user, match_endpoint, serve};
 pub use self::stats::DESCRIPTORS;
 use self::{
-    access::AccessList,
     bearer::{BearerError, BearerVerifier, find_token},
     cipher::KeyContext,
     cookies::{MAX_SESSION_LEN, strip_oidc_cookies},
     error_response::IssuerError,
-    exemptions::{RoutePatterns, is_trusted_client},
-    headers::HeaderOptions,
     issuer::IssuerClient,
+    oauth2_proxy::{
+        access::AccessList,
+        exemptions::{RoutePatterns, is_trusted_client},
+        headers::HeaderOptions,
+    },
     refresh::{RefreshCache, RefreshOutcome, cookie_id},
     replicas::{RefreshCoordinator, RefreshRole, RefreshState},
     request::{BrowserRequest, cookie_name},

@@ -22,8 +22,11 @@ use tokio::{
 };
 
 use super::{
-    access::domain_matches, endpoints::static_page, headers::auth_response_headers, login::CallbackParams,
-    request::is_loopback_host, *,
+    endpoints::static_page,
+    login::CallbackParams,
+    oauth2_proxy::{access::domain_matches, headers::auth_response_headers},
+    request::is_loopback_host,
+    *,
 };
 
 /// An issuer with configurable responses to refresh requests.

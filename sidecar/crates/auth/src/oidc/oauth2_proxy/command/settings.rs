@@ -6,13 +6,13 @@
 use std::{collections::BTreeSet, ffi::OsString};
 
 use clap::{Arg, ArgAction, Command};
-use sidecar_auth::split_list;
 use toml::de::{DeTable, DeValue};
 
 use super::{
     arguments::WARNING_FLAG,
     unsupported::{Handling, UnsupportedFlag},
 };
+use crate::oidc::oauth2_proxy::list::split_list;
 
 const ENV_PREFIX: &str = "OAUTH2_PROXY_";
 

@@ -9,7 +9,7 @@ const LDAP_ATTRIBUTES: [&str; 9] = ["CN", "L", "ST", "O", "OU", "C", "STREET", "
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a quoted item must end with a quote before the next comma; write \"a,b\",c")]
-pub struct UnbalancedQuote;
+pub(super) struct UnbalancedQuote;
 
 /// The text between two separating commas.
 struct ListField {
@@ -19,7 +19,7 @@ struct ListField {
 }
 
 /// Returns the items of a list. An empty string is one empty item.
-pub fn split_list(text: &str) -> Result<Vec<String>, UnbalancedQuote> {
+pub(super) fn split_list(text: &str) -> Result<Vec<String>, UnbalancedQuote> {
     let fields = split_fields(text)?;
     let mut items = Vec::new();
     for run in fields.chunk_by(|a, b| a.attribute.is_some() && b.attribute.is_some()) {

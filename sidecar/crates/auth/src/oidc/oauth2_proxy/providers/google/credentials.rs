@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use crate::oidc::{
     api::{ApiClient, encode_component, parse_json},
     error_response::{IssuerError, issuer_failure},
-    providers::json::text,
+    oauth2_proxy::providers::json::text,
     signing::{parse_rsa_key, sign_assertion, with_validity_period},
 };
 

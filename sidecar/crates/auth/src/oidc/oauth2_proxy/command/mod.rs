@@ -1,7 +1,5 @@
 //! `sidecar login`, a drop-in replacement for oauth2-proxy. Converts flags, environment variables and a
-//! settings file to a configuration (see [`config`]) and runs it like any other configuration.
-//!
-//! All argument errors are reported before any listener is opened.
+//! settings file to a configuration (see [`config`]).
 
 mod arguments;
 mod authentication;
@@ -16,37 +14,20 @@ mod unsupported;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    ffi::OsString,
-    fs,
-    io::{self, Write},
-    net::SocketAddr,
-    path::PathBuf,
-};
+use std::{ffi::OsString, fs, net::SocketAddr, path::PathBuf};
 
 use anyhow::{Context, anyhow};
 use clap::{Command, error::ErrorKind};
 use serde_json::Value;
-use sidecar_core::{
-    config::{Problem, source::ConfigDocument},
-    telemetry::log,
-};
+use sidecar_base::problem::Problem;
 
-pub(super) use self::arguments::{EXAMPLES, LoginArgs};
+pub use self::arguments::{EXAMPLES, LoginArgs};
 pub use self::flag_table::render_flag_table;
-use self::{
-    file_server::FileServer,
-    secrets::{SecretFiles, SecretPaths},
-};
-use super::inline_config;
-use crate::runtime;
+use self::{file_server::FileServer, secrets::SecretFiles};
 
 /// Merges settings from the environment and the `--config` file into the arguments that follow the command
 /// name.
-pub(super) fn merge_settings(
-    arguments: Vec<OsString>,
-    command: &Command,
-) -> Result<Vec<OsString>, clap::Error> {
+pub fn merge_settings(arguments: Vec<OsString>, command: &Command) -> Result<Vec<OsString>, clap::Error> {
     let invalid_value = |message: String| clap::Error::raw(ErrorKind::InvalidValue, message);
     let file =
         find_config_path(&arguments).or_else(|| std::env::var_os("OAUTH2_PROXY_CONFIG").map(PathBuf::from));
@@ -70,25 +51,8 @@ fn find_config_path(arguments: &[OsString]) -> Option<PathBuf> {
     })
 }
 
-/// Serves until a signal arrives.
-pub(super) fn execute(arguments: LoginArgs) -> anyhow::Result<()> {
-    // The secret files exist only as long as this value lives.
-    let secrets = SecretFiles::from_args(&arguments)?;
-    let admin_address = config::admin_address(&arguments).map_err(|error| anyhow!(error))?;
-    let file_server = FileServer::start(&arguments.upstreams)?;
-    let document = build_config_document(&arguments, &secrets.paths, file_server.as_ref(), admin_address)?;
-    log::init(log::Level::Info, None);
-    for warning in collect_warnings(&arguments) {
-        tracing::warn!("{warning}");
-    }
-    if arguments.config_test {
-        return Ok(writeln!(io::stdout(), "configuration is valid")?);
-    }
-    Ok(runtime::run(inline_config::runtime_options(document, admin_address, arguments.threads))?)
-}
-
 /// Returns one warning for each setting that has no effect.
-fn collect_warnings(arguments: &LoginArgs) -> Vec<String> {
+pub fn collect_warnings(arguments: &LoginArgs) -> Vec<String> {
     let mut warnings = arguments.warnings.clone();
     warnings.extend(provider::provider_warnings(arguments));
     warnings.extend(config::upstream_warnings(arguments));
@@ -96,39 +60,46 @@ fn collect_warnings(arguments: &LoginArgs) -> Vec<String> {
     warnings
 }
 
-/// Builds the serialized configuration and validates it like a configuration file.
-fn build_config_document(
-    arguments: &LoginArgs,
-    secrets: &SecretPaths,
-    file_server: Option<&FileServer>,
-    admin_address: SocketAddr,
-) -> anyhow::Result<ConfigDocument> {
-    let config = config::build_config(arguments, secrets, file_server).map_err(|error| anyhow!(error))?;
-    let mut config =
-        serde_json::to_value(&config).context("failed to serialize the arguments as a configuration")?;
-    if let Some(Value::Object(listener)) = config.pointer_mut("/http/0") {
-        // A configuration file must include `sites` even if it is empty.
-        listener.entry("sites").or_insert_with(|| Value::Array(Vec::new()));
-    }
-    inline_config::to_validated_document(&config, admin_address, |problem| {
-        describe_problem_with_flag_name(arguments, problem, secrets)
-    })
+/// The configuration for a command line. The secret files and sockets that it names exist only as long as
+/// this value lives.
+pub struct LoginSetup {
+    pub config: Value,
+    pub admin_address: SocketAddr,
+    _file_server: Option<FileServer>,
+    secrets: SecretFiles,
 }
 
-fn describe_problem_with_flag_name(
-    arguments: &LoginArgs,
-    problem: &Problem,
-    secrets: &SecretPaths,
-) -> String {
-    let field = problem.path.trim_start_matches("http[0].");
-    let flag = flag_for_field(arguments, field).unwrap_or(field);
-    // Secrets passed as flags are stored in temporary files, whose paths mean nothing to the user. Show the
-    // flag name instead.
-    let paths = [&secrets.client_id, &secrets.client_secret, &secrets.cookie_secret];
-    let internal_paths =
-        paths.into_iter().chain(&secrets.provider_ca_bundle).filter(|path| path.starts_with("/proc/self/"));
-    let message = internal_paths.fold(problem.message.clone(), |message, path| message.replace(path, flag));
-    format!("{flag}: {message}; {}", problem.remedy)
+impl LoginSetup {
+    pub fn new(arguments: &LoginArgs) -> anyhow::Result<Self> {
+        let secrets = SecretFiles::from_args(arguments)?;
+        let admin_address = config::admin_address(arguments).map_err(|error| anyhow!(error))?;
+        let file_server = FileServer::start(&arguments.upstreams)?;
+        let config = config::build_config(arguments, &secrets.paths, file_server.as_ref())
+            .map_err(|error| anyhow!(error))?;
+        let mut config =
+            serde_json::to_value(&config).context("failed to serialize the arguments as a configuration")?;
+        if let Some(Value::Object(listener)) = config.pointer_mut("/http/0") {
+            // A configuration file must include `sites` even if it is empty.
+            listener.entry("sites").or_insert_with(|| Value::Array(Vec::new()));
+        }
+        Ok(Self { config, admin_address, _file_server: file_server, secrets })
+    }
+
+    pub fn describe_problem_with_flag_name(&self, arguments: &LoginArgs, problem: &Problem) -> String {
+        let secrets = &self.secrets.paths;
+        let field = problem.path.trim_start_matches("http[0].");
+        let flag = flag_for_field(arguments, field).unwrap_or(field);
+        // Secrets passed as flags are stored in temporary files, whose paths mean nothing to the user. Show
+        // the flag name instead.
+        let paths = [&secrets.client_id, &secrets.client_secret, &secrets.cookie_secret];
+        let internal_paths = paths
+            .into_iter()
+            .chain(&secrets.provider_ca_bundle)
+            .filter(|path| path.starts_with("/proc/self/"));
+        let message =
+            internal_paths.fold(problem.message.clone(), |message, path| message.replace(path, flag));
+        format!("{flag}: {message}; {}", problem.remedy)
+    }
 }
 
 /// Returns the flag through which the user set a configuration field.

@@ -9,7 +9,8 @@ use sidecar_base::{
     watched_file::{FileContent, WatchedFile},
 };
 
-use crate::{claims::Claims, split_list};
+use super::list::split_list;
+use crate::claims::Claims;
 
 /// The query parameters that restrict `/oauth2/auth`, and the claim that each one checks.
 const ALLOWLIST_PARAMS: [(&str, &str); 3] =
@@ -17,7 +18,7 @@ const ALLOWLIST_PARAMS: [(&str, &str); 3] =
 
 /// The default value allows every user.
 #[derive(Default)]
-pub(super) struct AccessList {
+pub(in crate::oidc) struct AccessList {
     /// Lowercase endings of the allowed addresses. `None` if addresses are not restricted.
     email_suffixes: Option<Vec<String>>,
     email_file: Option<WatchedFile<EmailList>>,
@@ -48,7 +49,7 @@ impl FileContent for EmailList {
 }
 
 impl AccessList {
-    pub(super) fn new(settings: &Oauth2Proxy) -> Result<Self, Problem> {
+    pub(in crate::oidc) fn new(settings: &Oauth2Proxy) -> Result<Self, Problem> {
         let suffix = |domain: &String| match domain.strip_prefix("*.").or(domain.strip_prefix('.')) {
             Some(parent) => format!(".{parent}").to_lowercase(),
             None => format!("@{domain}").to_lowercase(),
@@ -62,25 +63,25 @@ impl AccessList {
         })
     }
 
-    pub(super) fn allows_email(&self, email: Option<&str>) -> bool {
+    pub(in crate::oidc) fn allows_email(&self, email: Option<&str>) -> bool {
         let Some(suffixes) = &self.email_suffixes else { return true };
         let Some(email) = email.map(str::to_lowercase) else { return false };
         email.matches('@').count() == 1 && suffixes.iter().any(|suffix| email.ends_with(suffix))
             || self.email_file.as_ref().is_some_and(|file| file.current().0.contains(&email))
     }
 
-    pub(super) fn allows_groups(&self, claims: &Claims) -> bool {
+    pub(in crate::oidc) fn allows_groups(&self, claims: &Claims) -> bool {
         self.groups.is_empty()
             || claims.values("groups").iter().any(|group| self.groups.iter().any(|allowed| allowed == group))
     }
 
     /// Returns the current contents of the email file. Callers compare the pointer to detect a change.
-    pub(super) fn snapshot(&self) -> Option<Arc<dyn Any>> {
+    pub(in crate::oidc) fn snapshot(&self) -> Option<Arc<dyn Any>> {
         Some(Arc::<EmailList>::clone(&self.email_file.as_ref()?.current()))
     }
 
     /// Checks the email file for changes now.
-    pub(super) fn refresh(&self) {
+    pub(in crate::oidc) fn refresh(&self) {
         let Some(file) = &self.email_file else { return };
         match file.refresh() {
             None => {}
@@ -93,7 +94,7 @@ impl AccessList {
 }
 
 /// Returns `true` if the claims satisfy every `allowed_*` parameter in the query.
-pub(super) fn claims_match_query_allowlists(query: &[u8], claims: &Claims) -> bool {
+pub(in crate::oidc) fn claims_match_query_allowlists(query: &[u8], claims: &Claims) -> bool {
     form_urlencoded::parse(query).all(|(name, list)| {
         let Some((_, claim)) = ALLOWLIST_PARAMS.iter().find(|(parameter, _)| name == *parameter) else {
             return true;
@@ -112,7 +113,7 @@ pub(super) fn claims_match_query_allowlists(query: &[u8], claims: &Claims) -> bo
 
 /// Returns `true` if `domain` equals `pattern`. A pattern that starts with `.` or `*.` also matches
 /// subdomains.
-pub(super) fn domain_matches(domain: &str, pattern: &str) -> bool {
+pub(in crate::oidc) fn domain_matches(domain: &str, pattern: &str) -> bool {
     let parent_domain = pattern.trim_start_matches('*').strip_prefix('.');
     let rest = domain.len().checked_sub(parent_domain.unwrap_or(pattern).len());
     let Some((rest, end)) = rest.and_then(|rest| domain.split_at_checked(rest)) else { return false };

@@ -6,20 +6,22 @@ use crds::config::{AnchoredRegex, Oauth2Proxy, SkipRoute};
 use percent_encoding::percent_decode;
 use sidecar_base::problem::Problem;
 
-use super::request::{BrowserRequest, split_path_and_query};
-use crate::AuthContext;
+use crate::{
+    AuthContext,
+    oidc::request::{BrowserRequest, split_path_and_query},
+};
 
 const DEFAULT_ADDRESS_HEADER: &str = "X-Real-IP";
 
 /// The compiled regular expressions of oauth2-proxy's routes.
 #[derive(Default)]
-pub(super) struct RoutePatterns {
+pub(in crate::oidc) struct RoutePatterns {
     skipped: Vec<(SkipRoute, AnchoredRegex)>,
     api: Vec<AnchoredRegex>,
 }
 
 impl RoutePatterns {
-    pub(super) fn new(settings: &Oauth2Proxy) -> Result<Self, Problem> {
+    pub(in crate::oidc) fn new(settings: &Oauth2Proxy) -> Result<Self, Problem> {
         let compile = |field: &str, pattern: &str| {
             // Compile the bare pattern first, so that an error quotes it as the user wrote it.
             let regex =
@@ -44,7 +46,7 @@ impl RoutePatterns {
     ///
     /// A client may be able to forge `X-Forwarded-Uri`, so that header never grants an exemption. But a
     /// forward-auth service must also find it exempt, because it names the page that is being authorized.
-    pub(super) fn skips(&self, settings: &Oauth2Proxy, context: &AuthContext<'_>) -> bool {
+    pub(in crate::oidc) fn skips(&self, settings: &Oauth2Proxy, context: &AuthContext<'_>) -> bool {
         let request = context.request;
         let is_exempt = |target: &[u8]| {
             unambiguous_path(target).is_some_and(|path| {
@@ -62,7 +64,7 @@ impl RoutePatterns {
             && (settings.status.is_none() || request.fields.get_all("x-forwarded-uri").all(is_exempt))
     }
 
-    pub(super) fn is_api_request(&self, request: BrowserRequest<'_>) -> bool {
+    pub(in crate::oidc) fn is_api_request(&self, request: BrowserRequest<'_>) -> bool {
         let (path, _) = split_path_and_query(request.context.request);
         let is_below = |prefix: &String| {
             let rest = path.strip_prefix(prefix.trim_end_matches('/').as_bytes());
@@ -74,7 +76,7 @@ impl RoutePatterns {
 }
 
 /// Returns `true` if the client's address exempts it from authentication.
-pub(super) fn is_trusted_client(settings: &Oauth2Proxy, context: &AuthContext<'_>) -> bool {
+pub(in crate::oidc) fn is_trusted_client(settings: &Oauth2Proxy, context: &AuthContext<'_>) -> bool {
     !settings.skip_networks.is_empty()
         && client_address(settings, context)
             .is_some_and(|address| settings.skip_networks.iter().any(|network| network.contains(address)))

@@ -4,21 +4,24 @@ use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use crds::config::{LoginHeaders, Oauth2Proxy};
 use sidecar_base::{problem::Problem, watched_file};
 
-use super::session::{DEFAULT_CLAIM_HEADERS, Session};
-use crate::{claims::escape_header_value, credentials::header_values};
+use crate::{
+    claims::escape_header_value,
+    credentials::header_values,
+    oidc::session::{DEFAULT_CLAIM_HEADERS, Session},
+};
 
 const MAX_PASSWORD_BYTES: u64 = 4096;
 
 /// The default value changes nothing.
 #[derive(Default)]
-pub(super) struct HeaderOptions {
+pub(in crate::oidc) struct HeaderOptions {
     settings: LoginHeaders,
     identifies_user_in_responses: bool,
     password: String,
 }
 
 impl HeaderOptions {
-    pub(super) fn new(settings: &Oauth2Proxy) -> Result<Self, Problem> {
+    pub(in crate::oidc) fn new(settings: &Oauth2Proxy) -> Result<Self, Problem> {
         let file = settings.headers.password_file.as_ref();
         let password = file.map(|path| watched_file::read(path, MAX_PASSWORD_BYTES)).transpose();
         let password =
@@ -33,7 +36,7 @@ impl HeaderOptions {
     }
 
     /// Adjusts the standard identity header `lines` for the application.
-    pub(super) fn request_lines(&self, lines: Vec<u8>, session: &Session) -> Vec<u8> {
+    pub(in crate::oidc) fn request_lines(&self, lines: Vec<u8>, session: &Session) -> Vec<u8> {
         let LoginHeaders { omit_user, prefer_email, basic_request, .. } = self.settings;
         if !(omit_user || prefer_email || basic_request) {
             return lines;
@@ -55,14 +58,14 @@ impl HeaderOptions {
     }
 
     /// Returns the header lines to add to the application's responses.
-    pub(super) fn response_lines(&self, lines: &[u8], session: &Session) -> String {
+    pub(in crate::oidc) fn response_lines(&self, lines: &[u8], session: &Session) -> String {
         let identity =
             if self.identifies_user_in_responses { auth_response_headers(lines) } else { String::new() };
         identity + &self.authorization_line(session).unwrap_or_default()
     }
 
     /// Returns the header lines that identify the user to a reverse proxy.
-    pub(super) fn subrequest_lines(&self, lines: &[u8], session: &Session) -> String {
+    pub(in crate::oidc) fn subrequest_lines(&self, lines: &[u8], session: &Session) -> String {
         let authorization = self.authorization_line(session);
         let text = String::from_utf8_lossy(lines);
         let rename = |line: &str| match line.strip_prefix("X-Forwarded-") {
@@ -92,7 +95,7 @@ fn has_authorization(lines: &[u8]) -> bool {
 }
 
 /// Converts `X-Forwarded-*` identity headers into `X-Auth-Request-*` response headers, and drops all others.
-pub(super) fn auth_response_headers(lines: &[u8]) -> String {
+pub(in crate::oidc) fn auth_response_headers(lines: &[u8]) -> String {
     let text = String::from_utf8_lossy(lines);
     let names = text.split_inclusive("\r\n").filter_map(|line| line.strip_prefix("X-Forwarded-"));
     names.map(|rest| format!("X-Auth-Request-{rest}")).collect()

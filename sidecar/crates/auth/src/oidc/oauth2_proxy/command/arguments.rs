@@ -15,7 +15,7 @@ pub(super) const WARNING_FLAG: &str = "startup-warning";
 /// A replacement for oauth2-proxy.
 #[derive(Clone, Args)]
 #[command(mut_args = allow_bool_value)]
-pub(in crate::command) struct LoginArgs {
+pub struct LoginArgs {
     /// URL of the application. With several URLs, requests are routed by path. Use file:///DIR/#/PREFIX/
     /// to serve files, or static://202 to only answer a reverse proxy's auth subrequests
     #[arg(long = "upstream", value_name = "URL", env = "OAUTH2_PROXY_UPSTREAMS")]
@@ -589,7 +589,7 @@ pub(in crate::command) struct LoginArgs {
 
     /// Number of worker threads [default: one per CPU]
     #[arg(long, value_name = "N", value_parser = sidecar_core::flags::parse_thread_count)]
-    pub(super) threads: Option<NonZeroUsize>,
+    pub threads: Option<NonZeroUsize>,
 
     /// Address for /live, /ready and /metrics, which `sidecar top` reads [default: a free port on 127.0.0.1]
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", hide_default_value = true)]
@@ -601,7 +601,7 @@ pub(in crate::command) struct LoginArgs {
 
     /// Validate the settings and exit
     #[arg(long)]
-    pub(super) config_test: bool,
+    pub config_test: bool,
 
     /// A warning about an ignored setting, passed on by [`super::merge_settings`].
     #[arg(long = WARNING_FLAG, hide = true)]
@@ -677,7 +677,7 @@ pub(super) enum ProviderName {
     Sourcehut,
 }
 
-pub(in crate::command) const EXAMPLES: &str = "Examples:
+pub const EXAMPLES: &str = "Examples:
   sidecar login --upstream http://127.0.0.1:8080/ --email-domain example.com \\
     --provider oidc --oidc-issuer-url https://login.example.com \\
     --client-id app --client-secret-file secret --cookie-secret-file cookie

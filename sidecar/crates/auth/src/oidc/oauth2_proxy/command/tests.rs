@@ -9,7 +9,7 @@ use super::{
     arguments::LoginArgs,
     collect_warnings,
     config::{admin_address, build_config},
-    secrets::{SecretFiles, SecretPaths},
+    secrets::SecretPaths,
     settings::merge_into_flags,
     unsupported::UnsupportedFlag,
 };
@@ -206,39 +206,6 @@ fn redirect_url_defaults_to_callback_path() {
     ] {
         let listener = build_listener(&format!("{REQUIRED_FLAGS} --redirect-url={flag}"), &[], None).unwrap();
         assert_eq!(listener["authentication"]["oidc"]["redirectUrl"], expected);
-    }
-}
-
-#[test]
-fn validation_errors_name_the_flag() {
-    for (original, replacement, expected) in [
-        (
-            "--cookie-secret=0123456789abcdef",
-            "--cookie-secret=short",
-            "--cookie-secret: the cookie secret on line 1 of --cookie-secret ",
-        ),
-        (
-            "--client-secret=b",
-            "--client-secret-file=/nowhere",
-            "--client-secret-file: /nowhere cannot be read",
-        ),
-        (
-            "--client-secret=b",
-            "--client-secret=b --htpasswd-file=/nowhere",
-            "--htpasswd-file: /nowhere cannot be read",
-        ),
-        ("--client-secret=b", "--client-secret=b --cookie-expire=1ms", "--cookie-expire, --cookie-refresh: "),
-        ("--client-secret=b", "--client-secret=b --api-route=(", "--api-route: "),
-    ] {
-        let flags = REQUIRED_FLAGS.replace(original, replacement);
-        let program = TestCli::try_parse_from(["login"].into_iter().chain(flags.split_whitespace())).unwrap();
-        let secrets = SecretFiles::from_args(&program.login).unwrap();
-        let error =
-            super::build_config_document(&program.login, &secrets.paths, None, program.login.admin_address)
-                .err()
-                .unwrap()
-                .to_string();
-        assert!(error.starts_with(expected), "{error}");
     }
 }
 

@@ -18,7 +18,7 @@ use sidecar_base::{problem::Problem, watched_file};
 use tokio::time::timeout;
 
 use self::google::Directory;
-use super::{
+use crate::oidc::{
     api::{ApiClient, append_query, encode_component},
     discovery::IssuerEndpoints,
     error_response::{IssuerError, issuer_failure},
@@ -30,7 +30,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 const MAX_CREDENTIALS_BYTES: u64 = 64 << 10;
 
-pub(super) struct Provider {
+pub(in crate::oidc) struct Provider {
     settings: LoginProvider,
     api: ApiClient,
     github_token: Option<String>,
@@ -38,7 +38,7 @@ pub(super) struct Provider {
 }
 
 impl Provider {
-    pub(super) fn new(settings: &LoginProvider, api: ApiClient) -> Result<Self, Problem> {
+    pub(in crate::oidc) fn new(settings: &LoginProvider, api: ApiClient) -> Result<Self, Problem> {
         let locate = |problem: Problem| problem.with_path_prefix("oauth2Proxy.provider.apiCredentialsFile");
         let file = settings.api_credentials_file.as_ref();
         let credentials =
@@ -57,12 +57,12 @@ impl Provider {
     }
 
     /// Returns `true` if the provider's identity comes from UserInfo even when the ID token looks complete.
-    pub(super) fn always_reads_user_info(&self) -> bool {
+    pub(in crate::oidc) fn always_reads_user_info(&self) -> bool {
         matches!(self.settings.kind, ProviderKind::Cidaas | ProviderKind::Gitlab | ProviderKind::LoginGov)
     }
 
     /// Returns the `scope` parameter of the authorization request.
-    pub(super) fn scope(&self, configured: String, endpoints: &IssuerEndpoints) -> String {
+    pub(in crate::oidc) fn scope(&self, configured: String, endpoints: &IssuerEndpoints) -> String {
         match self.settings.kind {
             ProviderKind::Azure if microsoft::is_v2(endpoints) => microsoft::v2_scope(&configured, endpoints),
             _ => configured,
@@ -70,14 +70,14 @@ impl Provider {
     }
 
     /// Returns the `resource` parameter, if the provider takes one.
-    pub(super) fn resource(&self, endpoints: &IssuerEndpoints) -> Option<&str> {
+    pub(in crate::oidc) fn resource(&self, endpoints: &IssuerEndpoints) -> Option<&str> {
         let is_replaced_by_scope = self.settings.kind == ProviderKind::Azure && microsoft::is_v2(endpoints);
         self.settings.resource.as_deref().filter(|_| !is_replaced_by_scope)
     }
 
     /// Adds the claims and groups that the provider reports outside the ID token, and applies its
     /// restrictions.
-    pub(super) async fn complete_identity(
+    pub(in crate::oidc) async fn complete_identity(
         &self,
         endpoints: &IssuerEndpoints,
         user: &mut IssuedIdentity,
@@ -121,7 +121,7 @@ impl Provider {
 
     /// Does the part of [`Self::complete_identity`] that needs no requests, which also applies to bearer
     /// tokens.
-    pub(super) fn inspect_tokens(&self, user: &mut IssuedIdentity) {
+    pub(in crate::oidc) fn inspect_tokens(&self, user: &mut IssuedIdentity) {
         match self.settings.kind {
             ProviderKind::KeycloakOidc => roles::add_keycloak_roles(user),
             ProviderKind::Adfs => microsoft::fall_back_to_upn(user),
@@ -136,7 +136,7 @@ impl Provider {
     }
 
     /// Checks the access token at the validation URL, if there is one.
-    pub(super) async fn validate_access_token(&self, token: &str) -> Result<(), IssuerError> {
+    pub(in crate::oidc) async fn validate_access_token(&self, token: &str) -> Result<(), IssuerError> {
         let Some(url) = &self.settings.validate_url else { return Ok(()) };
         let response = match self.settings.kind {
             ProviderKind::Google => {
