@@ -10,8 +10,8 @@ use crds::{
 };
 
 use super::{arguments::LoginArgs, provider::ProviderSetup, secrets::SecretPaths};
+use crate::oidc::cookies::DEFAULT_COOKIE_NAME;
 
-const DEFAULT_COOKIE_NAME: &str = "_oauth2_proxy";
 const MAX_COOKIE_NAME_LEN: usize = 128;
 const DEFAULT_HTTPS_PORT: u16 = 443;
 
