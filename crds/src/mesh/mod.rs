@@ -1,10 +1,12 @@
 //! What the operator and a meshed sidecar exchange besides the configuration: the settings that are fixed
 //! when the pod is created, and the sidecar's report of its traffic.
 
+mod listener_name;
 mod pod;
 mod probe;
 mod report;
 
+pub use listener_name::MeshListenerName;
 pub use pod::{MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, SERVED_PORTS_ENV_VAR, ServedPort};
 pub use probe::{PROBES_ENV_VAR, RewrittenProbe};
 pub use report::{

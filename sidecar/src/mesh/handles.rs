@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use crds::mesh::MeshListenerName;
 use parking_lot::RwLock;
 use sidecar_net::{AcceptedConnection, ConnectionFeeder};
 use tokio::{
@@ -121,11 +122,13 @@ impl ListenerHandles {
 impl fmt::Display for ListenerKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Http(target) | Self::Tcp(target) => write!(f, "mesh:{}:{}", target.service, target.port),
-            Self::Inbound(address) if address.is_ipv6() => {
-                write!(f, "mesh:inbound:{} by IPv6", address.port())
+            Self::Http(target) | Self::Tcp(target) => {
+                MeshListenerName::Outbound(&format!("{}:{}", target.service, target.port)).fmt(f)
             }
-            Self::Inbound(address) => write!(f, "mesh:inbound:{}", address.port()),
+            Self::Inbound(address) => {
+                let family = if address.is_ipv6() { " by IPv6" } else { "" };
+                MeshListenerName::Inbound(&format!("{}{family}", address.port())).fmt(f)
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Formats the access log lines that `kubectl sidecar tap` receives.
 
+use crds::mesh::MeshListenerName;
 use serde_json::{Map, Value, json};
 
 use super::TapFormat;
@@ -14,12 +15,13 @@ pub(super) fn format_request(pod: &str, line: &str, format: TapFormat) -> Option
         return Some(format!("{{\"pod\":{},{}", json!(pod), line.strip_prefix('{')?));
     }
     let account = text("clientId").and_then(|id| Some(id.split_once("/ns/")?.1.replacen("/sa/", "/", 1)));
-    let peer = match (listener.strip_prefix("mesh:inbound"), account) {
-        (Some(port), account) => {
-            format!("from {} {port}", account.as_deref().or(text("client")).unwrap_or("-"))
+    let peer = match (MeshListenerName::parse(listener), account) {
+        (Some(MeshListenerName::Inbound(port)), account) => {
+            format!("from {} :{port}", account.as_deref().or(text("client")).unwrap_or("-"))
         }
-        (None, Some(account)) => format!("from {account} to {listener}"),
-        (None, None) => format!("to {}", listener.strip_prefix("mesh:").unwrap_or(listener)),
+        (_, Some(account)) => format!("from {account} to {listener}"),
+        (Some(MeshListenerName::Outbound(target)), None) => format!("to {target}"),
+        (None, None) => format!("to {listener}"),
     };
     let number = |name: &str| fields.get(name)?.as_f64();
     let mut line = format!(

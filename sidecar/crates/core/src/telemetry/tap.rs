@@ -12,7 +12,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use crds::units::StatusRange;
+use crds::{mesh::MeshListenerName, units::StatusRange};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -165,9 +165,11 @@ impl TapFilter {
 /// Returns `true` if `name` is the listener's name. For the mesh's listeners, `mesh:NAMESPACE/SERVICE:PORT`
 /// and `mesh:inbound:PORT`, the prefix, the namespace and the port are optional.
 fn names_listener(name: &str, listener: &str) -> bool {
-    let Some(qualified) = listener.strip_prefix("mesh:") else { return name == listener };
-    let unqualified = qualified.split_once('/').map_or(qualified, |(_, rest)| rest);
-    [listener, qualified, unqualified].into_iter().any(|spelling| {
+    if MeshListenerName::parse(listener).is_none() {
+        return name == listener;
+    }
+    let after = |separator| listener.split_once(separator).map(|(_, rest)| rest);
+    [Some(listener), after(':'), after('/')].into_iter().flatten().any(|spelling| {
         spelling.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
     })
 }
