@@ -71,12 +71,12 @@ async fn balance(
     target: ServicePort,
     protocol: MeshProtocol,
     client: AsyncTcpStream,
-    mut permit: ConnectionPermit,
+    permit: ConnectionPermit,
 ) {
     let detection = resolve_protocol(protocol, &client).await;
-    let (return_if_http, returned) = oneshot::channel();
-    permit.return_if_http = (detection == Detection::Undecided).then_some(return_if_http);
-    let mut connection = AcceptedConnection::from_registered(Socket::Tcp(client), permit);
+    let (http_return, returned) = oneshot::channel();
+    let http_return = (detection == Detection::Undecided).then_some(http_return);
+    let mut connection = AcceptedConnection::with_http_return(Socket::Tcp(client), permit, http_return);
     if detection != Detection::Http {
         feed(state, &ListenerKey::Tcp(target.clone()), connection).await;
         let Ok(returned) = returned.await else { return };

@@ -54,16 +54,16 @@ enum AcceptedSocket {
     Tcp(std_net::TcpStream),
     Unix(std_unix::UnixStream),
     /// A socket that the mesh has accepted, and registered with the runtime of the same worker.
-    Registered(Socket),
+    Registered(Socket, Option<HttpReturn>),
 }
+
+/// Returns a silent client from a TCP listener to the mesh, if the client turns out to speak HTTP.
+pub type HttpReturn = oneshot::Sender<AcceptedConnection>;
 
 /// Counts a connection toward the process-wide limit and its worker's connection count until dropped.
 pub struct ConnectionPermit {
     /// The listeners of this process that the connection has already passed through, if any.
     pub hops: Option<Arc<HopChain>>,
-    /// Set for a silent client that the mesh has passed to a TCP listener. If the client turns out to speak
-    /// HTTP, the listener returns it through this channel.
-    pub return_if_http: Option<oneshot::Sender<AcceptedConnection>>,
     worker_index: usize,
     _count_guard: ConnectionCountGuard,
     _permit: OwnedSemaphorePermit,
@@ -151,7 +151,6 @@ impl Acceptor {
         };
         let slot = ConnectionPermit {
             hops: None,
-            return_if_http: None,
             worker_index: worker.index(),
             _count_guard: worker.track_connection(),
             _permit: permit,
@@ -175,7 +174,21 @@ impl Acceptor {
 impl AcceptedConnection {
     /// Wraps a connection that has been [registered](Self::register), to pass it to another listener.
     pub fn from_registered(socket: Socket, permit: ConnectionPermit) -> Self {
-        Self { stream: AcceptedSocket::Registered(socket), permit }
+        Self { stream: AcceptedSocket::Registered(socket, None), permit }
+    }
+
+    /// Like [`Self::from_registered`], for a client whose protocol may still be unknown.
+    pub fn with_http_return(
+        socket: Socket,
+        permit: ConnectionPermit,
+        http_return: Option<HttpReturn>,
+    ) -> Self {
+        Self { stream: AcceptedSocket::Registered(socket, http_return), permit }
+    }
+
+    pub fn take_http_return(&mut self) -> Option<HttpReturn> {
+        let AcceptedSocket::Registered(_, http_return) = &mut self.stream else { return None };
+        http_return.take()
     }
 
     pub(super) fn worker_index(&self) -> usize {
@@ -193,7 +206,7 @@ impl AcceptedConnection {
                 stream.peer_addr().map_or_else(|error| error.to_string(), |address| address.to_string())
             }
             AcceptedSocket::Unix(_) => "a Unix socket".to_owned(),
-            AcceptedSocket::Registered(socket) => {
+            AcceptedSocket::Registered(socket, _) => {
                 socket.peer_address().map(|address| address.to_string()).unwrap_or_default()
             }
         }
@@ -212,7 +225,7 @@ impl AcceptedConnection {
         let socket = match self.stream {
             AcceptedSocket::Tcp(stream) => AsyncTcpStream::from_std(stream).map(Socket::Tcp),
             AcceptedSocket::Unix(stream) => UnixStream::from_std(stream).map(Socket::Unix),
-            AcceptedSocket::Registered(socket) => return Ok((socket, self.permit)),
+            AcceptedSocket::Registered(socket, _) => return Ok((socket, self.permit)),
         }?;
         Ok((socket, ConnectionPermit { hops, ..self.permit }))
     }
@@ -236,7 +249,7 @@ impl AcceptedSocket {
             Self::Unix(stream) => {
                 stream.peer_addr().ok()?.as_abstract_name().map(|name| ConnectionSource::Unix(name.to_vec()))
             }
-            Self::Registered(_) => None,
+            Self::Registered(..) => None,
         }
     }
 }
@@ -297,12 +310,12 @@ mod tests {
                 socket.keepalive().unwrap()
                     && socket.tcp_keepalive_time().unwrap() == Keepalive::default().idle
             }
-            AcceptedSocket::Unix(_) | AcceptedSocket::Registered(_) => false,
+            AcceptedSocket::Unix(_) | AcceptedSocket::Registered(..) => false,
         };
         assert!(connections.iter().all(has_keepalive), "accepted sockets should have keepalive enabled");
         let has_nodelay = |accepted: &AcceptedConnection| match &accepted.stream {
             AcceptedSocket::Tcp(stream) => SockRef::from(stream).tcp_nodelay().unwrap(),
-            AcceptedSocket::Unix(_) | AcceptedSocket::Registered(_) => false,
+            AcceptedSocket::Unix(_) | AcceptedSocket::Registered(..) => false,
         };
         assert!(connections.iter().all(has_nodelay), "accepted sockets should have TCP_NODELAY set");
         assert!(workers.worker_handles().iter().all(|worker| worker.connections() == 2));

@@ -2,13 +2,10 @@
 //! backend and runs the session. If the backend disconnects before any bytes are exchanged, another one is
 //! tried.
 
-use std::{future::poll_fn, io, rc::Rc, sync::Arc, task::Poll, time::Duration};
+use std::{future::poll_fn, io, rc::Rc, task::Poll, time::Duration};
 
-use crds::mesh::EdgeProtocol;
-use sidecar_core::balance::Backend;
 use sidecar_net::{
     AcceptedConnection, ConnectionPermit, Stream,
-    mesh::{CallOutcome, detect},
     postgres::{CancelKey, INITIAL_HEADER_LEN, SSL_REJECTED},
     proxy_protocol::{self, ProxiedAddresses},
     tls::{BufferedHello, ClientAuthorization},
@@ -17,7 +14,8 @@ use sidecar_net::{
 use super::{
     cancel,
     connect::{BackendConnection, ConnectRace, TriedBackends},
-    counters::{BackendCounters, FailureCause},
+    counters::FailureCause,
+    mesh,
     postgres::{self, ClientRequest, ClientStartup, StartupBytes},
     record::AccessLogRecorder,
     session::{AfterSessionAction, PendingHandshakeData, Session, SessionError, flush_and_reset},
@@ -30,12 +28,13 @@ use super::{
 const DECLINED_SSL_REQUEST_EXCHANGE_SIZES: (u64, u64) = (INITIAL_HEADER_LEN as u64, 1);
 
 /// Serves a connection until it closes.
-pub(super) async fn serve(worker: Rc<TcpWorker>, accepted: AcceptedConnection) {
+pub(super) async fn serve(worker: Rc<TcpWorker>, mut accepted: AcceptedConnection) {
+    let mut http_return = accepted.take_http_return();
     let _guard = worker.track_connection();
     let settings = worker.settings();
     let record = AccessLogRecorder::new(&worker, settings.access_log.as_ref());
     let policy = settings.client_policy().map(|policy| policy.id());
-    let EstablishedClient { mut client, request, addresses, permit: mut slot } =
+    let EstablishedClient { mut client, request, addresses, permit: slot } =
         match handshake(&worker, &settings, accepted, &record).await {
             Ok(opened) => opened,
             Err(error) => return record_handshake_error(&worker, &record, &error),
@@ -57,7 +56,6 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, accepted: AcceptedConnection) {
     let _admitted =
         poll_fn(|context| Poll::Ready(worker.authenticated_clients.register(&admission, context.waker())))
             .await;
-    let mut return_if_http = slot.return_if_http.take();
     let hops = slot.hops.as_ref();
     let mut tried = TriedBackends::default();
     // The bytes that the client and the backend each sent during the handshake, before proxying starts.
@@ -93,7 +91,7 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, accepted: AcceptedConnection) {
         let mut connection = match connection {
             Ok(connection) => connection,
             Err(cause) => {
-                record_mesh_call(tried.last(), true);
+                mesh::record_call(tried.last(), true);
                 record.set_backend(tried.last(), tried.attempt_count());
                 record.finish(Some(cause));
                 worker.record_rejection(cause);
@@ -107,18 +105,14 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, accepted: AcceptedConnection) {
         };
         let backend = connection.in_flight.backend();
         let _open = backend.tunnel.as_ref().and_then(|peer| peer.track_plaintext(connection.stream.socket()));
-        if let Some(mesh) = return_if_http.take()
-            && let (Some(silent), Stream::Plain(server)) = (client.as_tcp(), &mut connection.stream)
-            && Box::pin(detect::is_http_once_either_speaks(silent, server)).await
+        if let Some(http_return) = http_return.take()
+            && Box::pin(mesh::speaks_http(&client, &mut connection.stream)).await
         {
             release_backend(&worker, connection);
-            if let Stream::Plain(socket) = client {
-                // This fails only while the mesh shuts down.
-                let _ = mesh.send(AcceptedConnection::from_registered(socket, slot));
-            }
+            mesh::return_client(http_return, client, slot);
             return record.finish(None);
         }
-        record_mesh_call(Some(backend), false);
+        mesh::record_call(Some(backend), false);
         record.set_backend(Some(backend), tried.attempt_count());
         record.mark_connected();
         if let Some(response) = connection.ssl_request_response {
@@ -170,12 +164,6 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, accepted: AcceptedConnection) {
             }
             AfterSessionAction::Done => return,
         }
-    }
-}
-
-fn record_mesh_call(backend: Option<&Arc<Backend<BackendCounters>>>, has_failed: bool) {
-    if let Some(peer) = backend.and_then(|backend| backend.tunnel.as_ref()) {
-        peer.record(EdgeProtocol::Tcp, &CallOutcome { has_failed, ..CallOutcome::default() });
     }
 }
 

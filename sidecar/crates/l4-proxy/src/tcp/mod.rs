@@ -10,6 +10,7 @@ mod descriptors;
 mod flow;
 mod idle;
 mod listener;
+mod mesh;
 mod metrics;
 mod open_connection;
 mod postgres;
