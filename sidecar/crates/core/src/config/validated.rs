@@ -170,15 +170,10 @@ impl RuntimeConfig {
         self.listeners.iter().filter_map(ValidatedListener::acme)
     }
 
-    /// Returns the backend sources of all listeners, the key-value store's peers and the mesh, including
-    /// duplicates.
+    /// Returns the backend sources of all listeners and the key-value store's peers, including duplicates.
     pub fn backend_sources(&self) -> impl Iterator<Item = &BackendSource> {
         let listeners = self.listeners.iter().flat_map(ValidatedListener::backend_sources).flatten();
-        let mesh = self.mesh.iter().flat_map(|mesh| mesh.backend_sources());
-        listeners
-            .chain(self.kv.iter().flat_map(KvStore::peer_sources))
-            .chain(mesh)
-            .map(|weighted| &weighted.source)
+        listeners.chain(self.kv.iter().flat_map(KvStore::peer_sources)).map(|weighted| &weighted.source)
     }
 }
 
