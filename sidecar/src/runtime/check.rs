@@ -18,7 +18,7 @@ use sidecar_net::{ListenerEndpoint, tls::TlsStore};
 use sidecar_s3_cache::{Cache, DiskSettings, credentials};
 use tokio::{runtime::Builder, sync::watch};
 
-use super::parts::ListenerBuilder;
+use super::listeners::ListenerBuilder;
 use crate::acme;
 
 /// Returns the problems with the files that `config` refers to. `text` is the configuration's source, used to

@@ -28,7 +28,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ConfigInput, ShutdownMode, drain, listener, listeners::ListenerManager, signals::ShutdownSignals,
+    ConfigInput, ShutdownMode, drain,
+    listeners::{AllListenerMetrics, ListenerManager},
+    signals::ShutdownSignals,
 };
 use crate::{
     acme::CertificateManager,
@@ -95,7 +97,7 @@ impl ControlLoop {
         config_input: ConfigInput,
         admin_address: SocketAddr,
         workers: Workers,
-        listener_metrics: listener::AllListenerMetrics,
+        listener_metrics: AllListenerMetrics,
         tls: tls::TlsStore,
         services: http::SharedServices,
         mesh: Option<Mesh>,

@@ -10,10 +10,7 @@ mod command_socket;
 mod control;
 mod drain;
 pub(crate) mod hooks;
-mod listener;
 mod listeners;
-mod parts;
-mod plan;
 mod service_manager;
 mod signals;
 pub(crate) mod status_socket;
@@ -186,7 +183,7 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     let mut registry = Registry::default();
     telemetry::process::register(&mut registry);
     let metrics = telemetry::metrics::ControlMetrics::register(&mut registry);
-    let listener_metrics = listener::AllListenerMetrics {
+    let listener_metrics = listeners::AllListenerMetrics {
         http: http::HttpMetrics::register(&mut registry),
         tcp: l4::Metrics::register(&mut registry),
         udp: l4::UdpMetrics::register(&mut registry),

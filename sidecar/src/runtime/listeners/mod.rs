@@ -1,6 +1,10 @@
 //! Reconciles the running listeners with a configuration. A listener that fails to update keeps its previous
 //! state, or stays closed, without blocking changes to the others.
 
+mod listener;
+mod parts;
+mod plan;
+
 use std::{sync::Arc, time::Duration};
 
 use crds::config::WeightedSource;
@@ -20,9 +24,10 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{
-    listener::{self, AllListenerMetrics, Listener},
-    parts::{ListenerBuilder, PreparedListener},
+pub(super) use self::{listener::AllListenerMetrics, parts::ListenerBuilder};
+use self::{
+    listener::Listener,
+    parts::PreparedListener,
     plan::{ListenerPlan, plan_changes},
 };
 use crate::{

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 /// Everything needed to open a listener.
 #[derive(Clone)]
-pub(super) struct PreparedListener {
+pub(crate) struct PreparedListener {
     pub(super) parts: ListenerParts,
     /// The backend sets, in the order of [`ValidatedListener::sources`].
     pub(super) backend_sets: Vec<BackendSetReceiver>,
@@ -43,15 +43,15 @@ pub(super) enum ListenerParts {
 }
 
 /// Builds a [`PreparedListener`] from a configuration and the shared services.
-pub(super) struct ListenerBuilder<'a> {
-    pub(super) tls: &'a TlsStore,
-    pub(super) services: &'a http::SharedServices,
-    pub(super) health_checks: &'a HealthChecks,
+pub(crate) struct ListenerBuilder<'a> {
+    pub(crate) tls: &'a TlsStore,
+    pub(crate) services: &'a http::SharedServices,
+    pub(crate) health_checks: &'a HealthChecks,
     /// Subscribes a listener to backend sources and returns the resulting backend set.
-    pub(super) subscribe_to_sources:
+    pub(crate) subscribe_to_sources:
         &'a mut dyn FnMut(&ListenerEndpoint, &[WeightedSource]) -> BackendSetReceiver,
     /// The backend sets collected for the listener being prepared.
-    pub(super) backend_sets: Vec<BackendSetReceiver>,
+    pub(crate) backend_sets: Vec<BackendSetReceiver>,
 }
 
 impl PreparedListener {
@@ -69,7 +69,7 @@ impl PreparedListener {
 impl ListenerBuilder<'_> {
     /// Prepares `listener`. `previous` is the running listener with the same name, if any. On failure,
     /// returns all problems, with paths relative to the listener.
-    pub(super) fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         listener: &ValidatedListener,
         previous: Option<&PreparedListener>,

@@ -33,11 +33,11 @@ pub(super) trait Listener: ListenerStatus + Send + Sync {
 
 /// The metrics of every listener type.
 #[derive(Clone)]
-pub(super) struct AllListenerMetrics {
-    pub(super) http: Arc<http::HttpMetrics>,
-    pub(super) tcp: Arc<l4::Metrics>,
-    pub(super) udp: Arc<l4::UdpMetrics>,
-    pub(super) kv: kv::KvMetrics,
+pub(crate) struct AllListenerMetrics {
+    pub(crate) http: Arc<http::HttpMetrics>,
+    pub(crate) tcp: Arc<l4::Metrics>,
+    pub(crate) udp: Arc<l4::UdpMetrics>,
+    pub(crate) kv: kv::KvMetrics,
 }
 
 /// Binds and starts a listener. For a listener of the key-value store, `store` must already be running.
