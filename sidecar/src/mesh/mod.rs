@@ -1,7 +1,7 @@
 //! The mesh: balances and encrypts the calls to every Service in a directory, without a listener for each.
 //!
 //! [`outbound`] takes the application's connections and [`inbound`] takes the tunnels of other sidecars. Both
-//! relay a connection themselves or pass it to an ordinary listener, which [`listeners`] opens on first use.
+//! relay a connection themselves or pass it to an ordinary listener, which the runtime opens on first use.
 
 mod access;
 mod bypass;
@@ -35,35 +35,33 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::state::{MeshOptions, MeshState};
-use self::{
-    access::AccessUpdater, directory::Directory, handles::ListenerRequest, listeners::OnDemandListeners,
+use self::{access::AccessUpdater, directory::Directory};
+pub(crate) use self::{
+    handles::{ListenerHandle, ListenerHandles, ListenerKey, ListenerRequest},
+    listeners::{ListenerSpec, NO_TIMEOUT},
+    metrics::DESCRIPTORS,
+    state::WrittenListener,
 };
-pub(crate) use self::{listeners::ListenerDeps, metrics::DESCRIPTORS, state::WrittenListener};
 
 /// How often open tunnels are checked against the trusted CAs.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The control loop's handle to the mesh. Dropping it closes all of the mesh's connections.
+/// The runtime's handle to the mesh. Dropping it closes all of the mesh's connections.
 pub(crate) struct Mesh {
     state: Arc<MeshState>,
     tunnel_socket: ListenSocket,
     outbound_queue: ListenSocket,
     redirect_sockets: Vec<FeederSocket>,
-    listeners: OnDemandListeners,
-    /// In a lock only so that the control loop can wait for events while it borrows its other state.
-    events: Mutex<(mpsc::Receiver<ListenerRequest>, Interval)>,
+    /// In a lock only so that the control loop can wait for requests while it borrows its other state.
+    requests: Mutex<mpsc::Receiver<ListenerRequest>>,
     tasks: Vec<AbortOnDropHandle<()>>,
 }
-
-/// Work for [`Mesh::handle_event`].
-pub(crate) struct MeshEvent(Option<ListenerRequest>);
 
 impl Mesh {
     /// Binds the mesh's ports. Their connections wait until [`Self::apply`] has provided the directory.
     pub(crate) fn start(
         options: MeshOptions,
         identity: &WorkloadIdentity,
-        deps: ListenerDeps,
         workers: &Workers,
         registry: &mut Registry,
     ) -> Result<Self, BindError> {
@@ -82,8 +80,7 @@ impl Mesh {
             tunnel_socket,
             outbound_queue,
             redirect_sockets,
-            listeners: OnDemandListeners::new(deps, Arc::clone(&state)),
-            events: Mutex::new((requests, ticker(listeners::IDLE_TIMEOUT))),
+            requests: Mutex::new(requests),
             tasks: vec![AbortOnDropHandle::new(tokio::spawn(monitor(Arc::clone(&state))))],
             state,
         })
@@ -113,7 +110,7 @@ impl Mesh {
 
     /// Applies a new directory. Without `config`, the pod's traffic is passed through and its tunnel stays
     /// open, because other sidecars never downgrade a pod.
-    pub(crate) fn apply(&mut self, config: Option<&config::Mesh>, discovery: &mut Discovery) {
+    pub(crate) fn apply(&self, config: Option<&config::Mesh>, discovery: &Discovery) {
         // The operator keeps the mesh while such a pod exists, so this configuration is out of date.
         if config.is_none() && self.state.options.capture == MeshCapture::Filtered {
             return;
@@ -121,44 +118,31 @@ impl Mesh {
         let config = Arc::new(config.cloned().unwrap_or_default());
         let previous = self.state.directory();
         let directory = Arc::new(Directory::new(config, self.state.options.capture, discovery, &previous));
-        self.listeners.apply(&directory, discovery);
         self.state.set_directory(directory);
     }
 
-    /// Waits until a connection needs a listener, or until unused ones are due to close.
-    pub(crate) async fn next_event(&self) -> MeshEvent {
-        let (requests, idle_check) = &mut *self.events.lock().await;
-        tokio::select! {
-            Some(request) = requests.recv() => MeshEvent(Some(request)),
-            _ = idle_check.tick() => MeshEvent(None),
-        }
+    /// Waits until a connection needs a listener that is not open.
+    pub(crate) async fn next_request(&self) -> Option<ListenerRequest> {
+        self.requests.lock().await.recv().await
     }
 
-    pub(crate) fn handle_event(&mut self, event: MeshEvent, discovery: &mut Discovery, workers: &Workers) {
-        match event.0 {
-            Some(ListenerRequest { key, reply }) => {
-                // The connection may have closed in the meantime.
-                let _ = reply.send(self.listeners.get_or_open(key, discovery, workers));
-            }
-            None => self.listeners.close_unused(),
-        }
+    /// Returns `None` if the listener's Service port is not in the directory.
+    pub(crate) fn listener_spec(&self, key: &ListenerKey) -> Option<ListenerSpec> {
+        ListenerSpec::new(key, &self.state.directory(), &self.state.edges)
     }
 
-    /// Closes inbound HTTP connections after their current requests. A client of a headless Service moves to
-    /// another pod only when its own connection ends.
-    pub(crate) fn ask_clients_to_disconnect(&mut self) {
-        self.listeners.ask_clients_to_disconnect();
+    pub(crate) fn handles(&self) -> &ListenerHandles {
+        &self.state.handles
     }
 
     /// Stops accepting and lets open connections finish for at most `timeout`.
     pub(crate) async fn drain(self, timeout: Duration) {
-        drop(self.events);
+        drop(self.requests);
         let connections = || self.state.connection_count();
         tokio::join!(
             join_all(self.redirect_sockets.into_iter().map(FeederSocket::close)),
             self.tunnel_socket.drain(timeout, connections),
             self.outbound_queue.drain(timeout, connections),
-            self.listeners.drain(timeout),
         );
     }
 }

@@ -43,6 +43,7 @@ pub fn validate_files(text: &str, config: &RuntimeConfig) -> io::Result<Vec<Prob
         services: &services,
         health_checks: &checks,
         subscribe_to_sources: &mut subscribe,
+        mesh_spec: None,
         backend_sets: Vec::new(),
     };
     let mut problems = Vec::new();

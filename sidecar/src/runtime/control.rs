@@ -4,7 +4,6 @@
 use std::{collections::HashMap, mem, net::SocketAddr, sync::Arc, time::Duration};
 
 use crds::admin::{self, RejectedConfiguration};
-use futures::future::OptionFuture;
 use sidecar_core::{
     config::{
         Problem, RuntimeConfig, load, on_new_thread,
@@ -13,13 +12,13 @@ use sidecar_core::{
             precedence::{ConfigVersion, FileLag, ReloadDecision, decide_reload},
         },
     },
-    discovery::{Discovery, persisted_set_keys},
+    discovery::persisted_set_keys,
     state::StateDir,
     telemetry::metrics,
 };
 use sidecar_http_balancer as http;
 use sidecar_kv_server::files::{FileManager, KeyValueSource};
-use sidecar_net::{Workers, captured, pod_ip, tls, wildcard_address};
+use sidecar_net::{captured, pod_ip, wildcard_address};
 use sidecar_s3_cache::credentials;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -27,11 +26,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    ConfigInput, ShutdownMode, drain,
-    listeners::{AllListenerMetrics, ListenerManager},
-    signals::ShutdownSignals,
-};
+use super::{ConfigInput, ShutdownMode, drain, listeners::ListenerManager, signals::ShutdownSignals};
 use crate::{
     acme::CertificateManager,
     admin::{LifecyclePhase, RejectedListener, SidecarHealth, health::truncate_problems},
@@ -50,13 +45,10 @@ const MAX_LOGGED_PROBLEMS: usize = 20;
 pub(super) struct ControlLoop {
     config_input: ConfigInput,
     admin_address: SocketAddr,
-    workers: Workers,
     listeners: ListenerManager,
-    mesh: Option<Mesh>,
     identity: identity::IdentityManager,
     certificates: CertificateManager,
     metrics: metrics::ControlMetrics,
-    discovery: Discovery,
     state: Arc<StateDir>,
     files: FileManager,
     credentials: Arc<credentials::CredentialsEndpoint>,
@@ -96,15 +88,11 @@ impl ControlLoop {
     pub(super) fn new(
         config_input: ConfigInput,
         admin_address: SocketAddr,
-        workers: Workers,
-        listener_metrics: AllListenerMetrics,
-        tls: tls::TlsStore,
-        services: http::SharedServices,
-        mesh: Option<Mesh>,
+        listeners: ListenerManager,
+        caches: http::CacheRegistry,
         identity: identity::IdentityManager,
         certificates: CertificateManager,
         metrics: metrics::ControlMetrics,
-        discovery: Discovery,
         state: Arc<StateDir>,
         files: FileManager,
         credentials: Arc<credentials::CredentialsEndpoint>,
@@ -118,14 +106,11 @@ impl ControlLoop {
         Self {
             config_input,
             admin_address,
-            caches: services.caches.clone(),
-            workers,
-            listeners: ListenerManager::new(listener_metrics, tls, services, mesh.as_ref(), &state),
-            mesh,
+            caches,
+            listeners,
             identity,
             certificates,
             metrics,
-            discovery,
             state,
             files,
             credentials,
@@ -154,7 +139,7 @@ impl ControlLoop {
         signals: &mut ShutdownSignals,
         leave: &CancellationToken,
     ) -> Result<&'static str, String> {
-        if let Some(mesh) = &mut self.mesh {
+        if let Some(mesh) = &mut self.listeners.mesh {
             mesh.follow_access_rules(updates, Arc::clone(&self.state), self.admin_address);
         }
         let mut heartbeat = time::interval(SidecarHealth::HEARTBEAT_INTERVAL);
@@ -167,6 +152,7 @@ impl ControlLoop {
                     self.health.record_heartbeat();
                     self.update_health();
                     self.retry_listeners().await;
+                    self.listeners.close_unused();
                     // A reload briefly takes many times the size of the configuration.
                     if mem::take(&mut has_reloaded) {
                         sidecar_base::release_free_memory();
@@ -176,16 +162,11 @@ impl ControlLoop {
                     self.handle_update(update).await;
                     has_reloaded = true;
                 }
-                Some(event) = OptionFuture::from(self.mesh.as_ref().map(Mesh::next_event)) => {
-                    if let Some(mesh) = &mut self.mesh {
-                        mesh.handle_event(event, &mut self.discovery, &self.workers);
-                    }
-                }
+                Some(request) = self.listeners.next_request() => self.listeners.open_requested(request),
                 () = leave.cancelled(), if !leaving => {
                     leaving = true;
                     tracing::info!("pod is terminating; asking remote clients to disconnect");
                     self.listeners.ask_clients_to_disconnect();
-                    self.mesh.iter_mut().for_each(Mesh::ask_clients_to_disconnect);
                 }
                 () = self.wait_until_ready(), if self.startup_deadline.is_some() => self.finish_startup(),
             }
@@ -199,7 +180,7 @@ impl ControlLoop {
     pub(super) async fn drain(self, mode: ShutdownMode) {
         self.health.set_phase(LifecyclePhase::Draining);
         let timeout = self.active_config.map_or(Duration::ZERO, |(_, config)| config.drain_timeout());
-        drain::drain(self.listeners, self.mesh, self.workers, mode, timeout).await;
+        drain::drain(self.listeners, mode, timeout).await;
     }
 
     async fn handle_update(&mut self, update: ConfigUpdate) {
@@ -221,7 +202,7 @@ impl ControlLoop {
 
     fn report_missing_config(&mut self, origin: ConfigOrigin, missing: String) {
         if self.active_config.is_none() {
-            self.discovery.set_relay_url(None);
+            self.listeners.discovery().set_relay_url(None);
         }
         if self.active_config.is_some() {
             tracing::warn!(
@@ -277,7 +258,7 @@ impl ControlLoop {
                 return self.reject_config(origin, document, &rejected.problems);
             }
         };
-        let config = match self.mesh.is_some() {
+        let config = match self.listeners.mesh.is_some() {
             true => loaded.config,
             false => ignore_mesh(loaded.config),
         };
@@ -293,14 +274,12 @@ impl ControlLoop {
                 "ignoring older configuration"
             );
         }
-        self.discovery.set_relay_url(config.identity().and_then(|identity| identity.relay.as_ref()));
-        self.identity.configure(config.identity(), config.needs_identity() || self.mesh.is_some());
-        if let Some(mesh) = &mut self.mesh {
-            mesh.apply(config.mesh().map(Arc::as_ref), &mut self.discovery);
-        }
-        // The mesh has made its own copy, so the parser's memory pages can be released.
-        let config = config.without_mesh();
-        let failures = self.listeners.apply(&config, &mut self.discovery, &self.workers).await;
+        self.listeners
+            .discovery()
+            .set_relay_url(config.identity().and_then(|identity| identity.relay.as_ref()));
+        self.identity.configure(config.identity(), config.needs_identity() || self.listeners.mesh.is_some());
+        let config = self.listeners.apply_mesh(config);
+        let failures = self.listeners.apply(&config).await;
         if !failures.is_empty() && self.active_config.is_none() && self.config_input.is_required() {
             let reasons: Vec<String> = failures.into_iter().map(|failures| failures.reason).collect();
             self.fatal_error = Some(reasons.join("; "));
@@ -371,7 +350,7 @@ impl ControlLoop {
             return;
         }
         if let Some((_, config)) = &self.active_config {
-            let failures = self.listeners.apply(config, &mut self.discovery, &self.workers).await;
+            let failures = self.listeners.apply(config).await;
             if failures.is_empty() {
                 self.metrics.record_config_applied(None, self.rejected_by_source.is_empty());
             }
@@ -423,7 +402,7 @@ impl ControlLoop {
     /// ready. The wait for backends and credentials ends at `startup_deadline`.
     async fn wait_until_ready(&self) {
         let Some(deadline) = self.startup_deadline else { return };
-        let synced = time::timeout_at(deadline, self.listeners.wait_for_discovery());
+        let synced = time::timeout_at(deadline, self.listeners.configured.wait_for_discovery());
         let credentials = time::timeout_at(deadline, self.credentials.wait_for_first_fetch());
         let _ = tokio::join!(
             synced,
@@ -431,7 +410,7 @@ impl ControlLoop {
             self.files.wait_until_present(),
             credentials
         );
-        if let Some(mesh) = self.mesh.as_ref().map(Mesh::state) {
+        if let Some(mesh) = self.listeners.mesh.as_ref().map(Mesh::state) {
             mesh.wait_until_configured().await;
             // A Strict pod without an identity can neither call nor be called, so it must not replace a
             // working one in a rollout. The startup probe limits this wait.
@@ -447,7 +426,7 @@ impl ControlLoop {
         if let Some(bytes) = self.config_to_persist.take() {
             self.state.save_config(&bytes);
         }
-        let listeners = self.listeners.names_awaiting_discovery();
+        let listeners = self.listeners.configured.names_awaiting_discovery();
         let files = self.files.problems();
         if !listeners.is_empty() {
             tracing::warn!(?listeners, "started before all backends were discovered");
@@ -520,10 +499,10 @@ impl ControlLoop {
 
     /// Publishes what startup is waiting for or, after startup, any current problems.
     fn update_health(&self) {
-        self.metrics.set_service_fallbacks(self.discovery.service_fallback_count());
+        self.metrics.set_service_fallbacks(self.listeners.discovery().service_fallback_count());
         self.health.set_rejected_listeners(self.failed_listeners.clone());
         if self.active_config.is_some() && !self.health.is_started() {
-            let waiting = self.listeners.names_awaiting_discovery().into_iter();
+            let waiting = self.listeners.configured.names_awaiting_discovery().into_iter();
             let waiting = waiting.map(|name| format!("listener {name}: waiting for backend discovery"));
             let store = (!self.listeners.kv_service().is_ready())
                 .then(|| "the key-value store has not synced with its peers yet".to_owned());
@@ -533,7 +512,7 @@ impl ControlLoop {
                 .then(|| "waiting for the identity certificate".to_owned());
             let failures = self.failed_listeners.iter().map(ToString::to_string);
             let waiting = failures.chain(waiting).chain(store).chain(identity).chain(self.files.problems());
-            let waiting = waiting.chain(self.mesh.iter().flat_map(|mesh| mesh.state().problems()));
+            let waiting = waiting.chain(self.listeners.mesh.iter().flat_map(|mesh| mesh.state().problems()));
             self.health.set_phase(LifecyclePhase::Starting(waiting.collect()));
         } else {
             let identity = self.identity.describe_missing_or_expired();
@@ -542,8 +521,9 @@ impl ControlLoop {
             let warnings = warnings.chain(self.files.problems()).chain(self.caches.problems());
             let warnings = warnings.chain(self.listeners.problems()).chain(self.credentials.error_message());
             let warnings = warnings.chain(self.certificates.problems());
-            let warnings = warnings.chain(self.mesh.iter().flat_map(|mesh| mesh.state().problems()));
-            self.health.set_warnings(warnings.chain(self.discovery.problems()).collect());
+            let warnings =
+                warnings.chain(self.listeners.mesh.iter().flat_map(|mesh| mesh.state().problems()));
+            self.health.set_warnings(warnings.chain(self.listeners.discovery().problems()).collect());
         }
     }
 }

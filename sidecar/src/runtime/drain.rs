@@ -3,38 +3,28 @@
 
 use std::time::Duration;
 
-use futures::future::OptionFuture;
-use sidecar_net::Workers;
 use tokio::time::{self, Instant};
 
 use super::{ShutdownMode, listeners::ListenerManager};
-use crate::mesh::Mesh;
 
 /// The application is assumed to have exited once it has had no connections for this long. A shorter idle
 /// period could be just a pause between requests, or a preStop hook that sleeps.
 const APP_IDLE_PERIOD: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time allowed for the worker threads to exit after their listeners have closed.
-const WORKER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Drains the listeners and stops the workers. Takes at most `timeout`, plus the time to close what is still
 /// open.
-pub(super) async fn drain(
-    mut listeners: ListenerManager,
-    mesh: Option<Mesh>,
-    workers: Workers,
-    mode: ShutdownMode,
-    timeout: Duration,
-) {
+pub(super) async fn drain(mut listeners: ListenerManager, mode: ShutdownMode, timeout: Duration) {
     let deadline = Instant::now() + timeout;
     if mode == ShutdownMode::Container {
         listeners.ask_clients_to_disconnect();
         // Start sending the key-value store's data to its peers now. Waiting for the application to exit may
         // use up the whole drain timeout.
         listeners.kv_service().replicate_and_snapshot();
-        let quiet = time::timeout_at(deadline, wait_until_idle(|| listeners.connection_count())).await;
+        let connections = || listeners.configured.connection_count();
+        let quiet = time::timeout_at(deadline, wait_until_idle(connections)).await;
         tracing::info!(
-            connections = listeners.connection_count(),
+            connections = connections(),
             "{}",
             if quiet.is_ok() {
                 "the application has disconnected"
@@ -43,9 +33,7 @@ pub(super) async fn drain(
             }
         );
     }
-    let remaining = deadline.saturating_duration_since(Instant::now());
-    tokio::join!(listeners.drain(remaining), OptionFuture::from(mesh.map(|mesh| mesh.drain(remaining))));
-    workers.shutdown(WORKER_SHUTDOWN_TIMEOUT).await;
+    listeners.drain(deadline.saturating_duration_since(Instant::now())).await;
 }
 
 /// Waits until there have been no connections for [`APP_IDLE_PERIOD`].

@@ -54,7 +54,7 @@ use crate::{
     acme::CertificateManager,
     admin::{self, AdminError, SidecarHealth},
     identity,
-    mesh::{ListenerDeps, Mesh, MeshOptions},
+    mesh::{Mesh, MeshOptions},
 };
 
 /// Time allowed for background tasks to exit after all connections have closed.
@@ -242,14 +242,8 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
         allow_commands,
     };
     let files = FileManager::start(services, &mut registry, &tasks, stop.clone());
-    let mesh = options.mesh.take().map(|options| {
-        let deps = ListenerDeps {
-            services: shared_services.clone(),
-            http_metrics: listener_metrics.http.clone(),
-            tcp_metrics: listener_metrics.tcp.clone(),
-        };
-        Mesh::start(options, tls.identity(), deps, &workers, &mut registry)
-    });
+    let mesh =
+        options.mesh.take().map(|options| Mesh::start(options, tls.identity(), &workers, &mut registry));
     let mesh = mesh.transpose()?;
     let mesh_state = mesh.as_ref().map(|mesh| Arc::clone(mesh.state()));
     let credentials = Arc::new(credentials::CredentialsEndpoint::default());
@@ -274,18 +268,23 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
         .with_tunnels(mesh_state.map(|mesh| Arc::clone(mesh.tunnel_client())));
     let mut config_updates = watch_config(&options, &cluster, &identity, &tasks, &stop);
     let admin_address_tx = options.admin_address_tx.take();
-    let mut control = ControlLoop::new(
-        options.config.clone(),
-        admin_address,
+    let listeners = listeners::ListenerManager::new(
         workers,
+        discovery,
         listener_metrics,
         tls,
         shared_services,
         mesh,
+        &state,
+    );
+    let mut control = ControlLoop::new(
+        options.config.clone(),
+        admin_address,
+        listeners,
+        caches.clone(),
         identity,
         certificates,
         metrics,
-        discovery,
         state,
         files,
         credentials,

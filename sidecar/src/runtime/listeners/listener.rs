@@ -1,13 +1,15 @@
-//! A protocol-independent interface to running listeners.
+//! A protocol-independent interface to open and run listeners.
 
 use std::{sync::Arc, time::Duration};
 
+use crds::units::Address;
 use futures::{FutureExt, future::BoxFuture};
-use sidecar_core::{balance::ListenerStatus, config::MeshEntry};
+use sidecar_core::{balance::ListenerStatus, config::MeshEntry, discovery::Discovery};
 use sidecar_http_balancer as http;
 use sidecar_kv_server as kv;
 use sidecar_l4_proxy as l4;
-use sidecar_net::{BindError, ConnectionFeeder, FeederSocket, Workers};
+use sidecar_net::{BindError, ConnectionFeeder, FeederSocket, ListenSocket, Workers, tls::TlsStore};
+use tokio::task::JoinSet;
 
 use super::parts::{ListenerParts, PreparedListener};
 
@@ -17,8 +19,7 @@ pub(super) trait Listener: ListenerStatus + Send + Sync {
     /// type.
     fn update(&self, prepared: &PreparedListener);
 
-    /// Asks remote clients to disconnect after their next response. Loopback clients are exempt, because they
-    /// run in this pod and cannot switch to another one. TCP listeners do nothing, because they cannot tell
+    /// Asks clients to disconnect after their next response. TCP listeners do nothing, because they cannot tell
     /// where a response ends.
     fn ask_clients_to_disconnect(&self) {}
 
@@ -40,30 +41,65 @@ pub(crate) struct AllListenerMetrics {
     pub(crate) kv: kv::KvMetrics,
 }
 
-/// Binds and starts a listener. For a listener of the key-value store, `store` must already be running.
-pub(super) fn open(
-    prepared: &PreparedListener,
-    workers: &Workers,
-    metrics: &AllListenerMetrics,
-    store: &kv::KvService,
-    mesh: Option<&ConnectionFeeder>,
-) -> Result<Box<dyn Listener>, BindError> {
-    Ok(match &prepared.parts {
-        ListenerParts::Http(config, parts) => {
-            Box::new(http::Listener::open(config, parts.clone(), workers, Arc::clone(&metrics.http))?)
-        }
-        ListenerParts::Tcp(config, parts) => {
-            Box::new(l4::TcpListener::open(config, parts.clone(), workers, &metrics.tcp)?)
-        }
-        ListenerParts::Udp(config, parts) => {
-            Box::new(l4::UdpListener::open(config, parts.clone(), workers, &metrics.udp)?)
-        }
-        ListenerParts::Kv(socket) => Box::new(store.open(socket)?),
-        ListenerParts::MeshEntry(MeshEntry { name, address }) => {
-            let feeder = mesh.cloned().unwrap_or_default();
-            Box::new(MeshEntrySocket(FeederSocket::open(name, &(*address).into(), workers, &feeder)?))
-        }
-    })
+/// The resources that all listeners share.
+pub(super) struct ListenerHost {
+    pub(super) workers: Workers,
+    pub(super) discovery: Discovery,
+    pub(super) metrics: AllListenerMetrics,
+    pub(super) tls: TlsStore,
+    pub(super) services: http::SharedServices,
+    pub(super) kv_service: kv::KvService,
+    /// The mesh's queue for the connections to captured ports that have no listener of their own.
+    pub(super) mesh_feeder: ConnectionFeeder,
+    /// Drain tasks of listeners that were removed.
+    pub(super) draining: JoinSet<()>,
+}
+
+/// How connections reach an HTTP or TCP listener.
+#[derive(Clone, Copy)]
+pub(super) enum Binding {
+    /// The listener binds its address.
+    Bound,
+    /// Only the mesh passes connections to it.
+    Unbound,
+}
+
+impl ListenerHost {
+    /// Starts a listener. For a listener of the key-value store, the store must already be running.
+    pub(super) fn open(
+        &self,
+        prepared: &PreparedListener,
+        binding: Binding,
+    ) -> Result<Box<dyn Listener>, BindError> {
+        let Self { workers, metrics, .. } = self;
+        let open_socket = |name: &str, address: Address| match binding {
+            Binding::Bound => ListenSocket::open(name, &address, workers),
+            Binding::Unbound => Ok(ListenSocket::open_unbound(name, workers)),
+        };
+        Ok(match &prepared.parts {
+            ListenerParts::Http(config, parts) => {
+                let socket = open_socket(&config.name, config.socket_address())?;
+                Box::new(http::Listener::start(socket, config, parts.clone(), workers, &metrics.http))
+            }
+            ListenerParts::Tcp(config, parts) => {
+                let socket = open_socket(&config.name, config.socket_address())?;
+                Box::new(l4::TcpListener::start(socket, config, parts.clone(), workers, &metrics.tcp))
+            }
+            ListenerParts::Udp(config, parts) => {
+                Box::new(l4::UdpListener::open(config, parts.clone(), workers, &metrics.udp)?)
+            }
+            ListenerParts::Kv(socket) => Box::new(self.kv_service.open(socket)?),
+            ListenerParts::MeshEntry(MeshEntry { name, address }) => {
+                let socket = FeederSocket::open(name, &(*address).into(), workers, &self.mesh_feeder)?;
+                Box::new(MeshEntrySocket(socket))
+            }
+        })
+    }
+
+    pub(super) fn drain_in_background(&mut self, drain: impl Future<Output = ()> + Send + 'static) {
+        while self.draining.try_join_next().is_some() {}
+        self.draining.spawn(drain);
+    }
 }
 
 impl Listener for http::Listener {
@@ -78,9 +114,7 @@ impl Listener for http::Listener {
     }
 
     fn ask_clients_to_disconnect(&self) {
-        if self.address().ip().is_some_and(|address| !address.ip().is_loopback()) {
-            self.disable_keep_alive();
-        }
+        self.disable_keep_alive();
     }
 
     fn drain(self: Box<Self>, timeout: Duration) -> BoxFuture<'static, ()> {

@@ -1,389 +1,157 @@
-//! Reconciles the running listeners with a configuration. A listener that fails to update keeps its previous
-//! state, or stays closed, without blocking changes to the others.
+//! Runs all listeners: those of the configuration, and those that the mesh asks for. Only the former count for
+//! readiness, problems and the key-value store's `/backends`.
 
+mod configured;
 mod listener;
+mod on_demand;
 mod parts;
 mod plan;
 
 use std::{sync::Arc, time::Duration};
 
-use crds::config::WeightedSource;
-use futures::future::join_all;
-use sidecar_core::{
-    balance::HealthChecks,
-    config::{KV_STORE_DISPLAY_NAME, Problem, RuntimeConfig, ValidatedListener},
-    discovery::{BackendSetReceiver, Discovery},
-    shared_store::SharedStore,
-    state::StateDir,
-};
+use futures::future::{OptionFuture, join_all};
+use sidecar_core::{config::RuntimeConfig, discovery::Discovery, state::StateDir};
 use sidecar_http_balancer::SharedServices;
-use sidecar_kv_server as kv;
-use sidecar_net::{BindError, ConnectionFeeder, HandoverGuard, ListenerEndpoint, Workers, tls::TlsStore};
+use sidecar_kv_server::KvService;
+use sidecar_net::{Workers, tls::TlsStore};
 use tokio::{
     task::JoinSet,
     time::{self, Instant},
 };
 
-pub(super) use self::{listener::AllListenerMetrics, parts::ListenerBuilder};
 use self::{
-    listener::Listener,
-    parts::PreparedListener,
-    plan::{ListenerPlan, plan_changes},
+    configured::ConfiguredListeners,
+    listener::{Listener, ListenerHost},
+    on_demand::OnDemandListeners,
 };
+pub(super) use self::{listener::AllListenerMetrics, parts::ListenerBuilder};
 use crate::{
     admin::RejectedListener,
-    mesh::{Mesh, MeshState, WrittenListener},
+    mesh::{ListenerRequest, Mesh},
 };
 
 /// Time allowed for the key-value store's last snapshot and replication, even if the drain timeout is used up.
 const MIN_KV_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long a replacement listener may wait for backend discovery while the old listener keeps serving. This
-/// is long enough for one DNS query per search domain to time out.
-const REPLACEMENT_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time allowed for the worker threads to exit after their listeners have closed.
+const WORKER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct ListenerManager {
-    running: Vec<RunningListener>,
-    metrics: AllListenerMetrics,
-    tls: TlsStore,
-    services: SharedServices,
-    health_checks: HealthChecks,
-    kv_service: kv::KvService,
-    /// The mesh, and its queue for the connections to captured ports that have no listener of their own.
-    mesh: Option<(Arc<MeshState>, ConnectionFeeder)>,
-    /// Drain tasks of listeners that were removed.
-    draining: JoinSet<()>,
+    pub(super) configured: ConfiguredListeners,
+    on_demand: OnDemandListeners,
+    pub(super) mesh: Option<Mesh>,
+    host: ListenerHost,
     is_pod_terminating: bool,
-}
-
-/// The desired state of a listener.
-#[derive(Clone)]
-struct DesiredListener {
-    config: ValidatedListener,
-    prepared: PreparedListener,
-}
-
-struct RunningListener {
-    desired: DesiredListener,
-    listener: Box<dyn Listener>,
 }
 
 impl ListenerManager {
     pub(super) fn new(
+        workers: Workers,
+        discovery: Discovery,
         metrics: AllListenerMetrics,
         tls: TlsStore,
         services: SharedServices,
-        mesh: Option<&Mesh>,
+        mesh: Option<Mesh>,
         state: &Arc<StateDir>,
     ) -> Self {
-        let store = kv::KvService::new(metrics.kv.clone()).with_tls(tls.clone()).with_state_dir(state);
+        let kv_service = KvService::new(metrics.kv.clone()).with_tls(tls.clone()).with_state_dir(state);
+        let mesh_feeder = mesh.as_ref().map(Mesh::outbound_feeder).unwrap_or_default();
+        let draining = JoinSet::new();
+        let host =
+            ListenerHost { workers, discovery, metrics, tls, services, kv_service, mesh_feeder, draining };
         Self {
-            running: Vec::new(),
-            metrics,
-            tls,
-            services,
-            health_checks: HealthChecks::default(),
-            kv_service: store,
-            mesh: mesh.map(|mesh| (Arc::clone(mesh.state()), mesh.outbound_feeder())),
-            draining: JoinSet::new(),
+            configured: ConfiguredListeners::default(),
+            on_demand: OnDemandListeners::default(),
+            mesh,
+            host,
             is_pod_terminating: false,
         }
     }
 
-    /// Opens, updates and closes listeners to match `config`. Returns the listeners that could not be opened
-    /// or updated.
-    pub(super) async fn apply(
-        &mut self,
-        config: &RuntimeConfig,
-        discovery: &mut Discovery,
-        workers: &Workers,
-    ) -> Vec<RejectedListener> {
-        while self.draining.try_join_next().is_some() {}
-        let mut failures = Vec::new();
-        let store = self.prepare_kv_store(config, discovery);
-        let desired = self.prepare_listeners(config, discovery, &mut failures);
-        self.reconcile(&desired, config.drain_timeout(), workers, &mut failures).await;
-        match store {
-            Some(Ok(store)) => self.kv_service.apply(store),
-            Some(Err(reason)) => {
-                let keeps_previous = self.kv_service.store().is_some();
-                failures.push(RejectedListener {
-                    listener: KV_STORE_DISPLAY_NAME.to_owned(),
-                    reason,
-                    keeps_previous_config: keeps_previous,
-                });
-            }
-            None => drop(self.draining.spawn(self.kv_service.shutdown(config.drain_timeout()))),
+    /// Applies the mesh's directory, and returns the rest of `config`. The mesh makes its own copy, so the
+    /// parser's memory pages can be released.
+    pub(super) fn apply_mesh(&mut self, config: RuntimeConfig) -> RuntimeConfig {
+        if let Some(mesh) = &self.mesh {
+            mesh.apply(config.mesh().map(Arc::as_ref), &self.host.discovery);
+            self.on_demand.apply(mesh, &mut self.host);
         }
-        if let Some((mesh, _)) = &self.mesh {
-            mesh.set_written_listeners(
-                self.running.iter().filter_map(RunningListener::for_tunnels).collect(),
-            );
+        config.without_mesh()
+    }
+
+    /// Applies the listeners of `config`, and returns those that could not be opened or updated.
+    pub(super) async fn apply(&mut self, config: &RuntimeConfig) -> Vec<RejectedListener> {
+        let failures = self.configured.apply(config, &mut self.host).await;
+        if let Some(mesh) = &self.mesh {
+            mesh.state().set_written_listeners(self.configured.for_tunnels());
         }
-        self.kv_service.set_listener_backends(self.backends_by_listener());
-        let shared = self.kv_service.shared_store().map(|store| Arc::clone(store) as Arc<dyn SharedStore>);
-        self.services.credential_stores.oidc_clients.set_store(shared);
         if self.is_pod_terminating {
             self.ask_clients_to_disconnect();
         }
         failures
     }
 
-    async fn reconcile(
-        &mut self,
-        desired: &[DesiredListener],
-        drain_timeout: Duration,
-        workers: &Workers,
-        failures: &mut Vec<RejectedListener>,
-    ) {
-        let ListenerPlan { to_open: open, to_update: update, unchanged: keep, to_close: close } = {
-            let running: Vec<&ValidatedListener> = self.running.iter().map(RunningListener::config).collect();
-            plan_changes(&running, &desired.iter().map(|desired| &desired.config).collect::<Vec<_>>())
-        };
-        let mut running: Vec<Option<RunningListener>> = self.running.drain(..).map(Some).collect();
-        for new in &open {
-            let takes_over =
-                |open: &RunningListener| desired[*new].config.can_open_before_closing(open.config());
-            if running.iter().flatten().any(takes_over) {
-                desired[*new].prepared.wait_for_discovery(REPLACEMENT_DISCOVERY_TIMEOUT).await;
-            }
-        }
-        let closing = close.iter().filter_map(|old| running[*old].as_ref());
-        let handover = HandoverGuard::new(closing.map(|open| open.config().into()));
-        let mut failed = Vec::new();
-        for new in open {
-            match self.open(&desired[new].prepared, workers) {
-                Ok(listener) => {
-                    self.running.push(RunningListener { desired: desired[new].clone(), listener })
-                }
-                Err(error) => failed.push((desired[new].config.name(), error)),
-            }
-        }
-        drop(handover);
-        for (old, new) in keep.into_iter().chain(update) {
-            let Some(RunningListener { desired: previous, listener }) = running[old].take() else { continue };
-            if previous.config != desired[new].config {
-                listener.update(&desired[new].prepared);
-                tracing::info!(listener = previous.config.name(), "listener updated");
-            }
-            self.running.push(RunningListener { desired: desired[new].clone(), listener });
-        }
-        for (name, error) in failed {
-            // Keep the old listener running, unless another listener now has its address.
-            let can_keep =
-                |open: &mut RunningListener| open.name() == name && !self.has_address_conflict(open);
-            let previous = close.iter().find_map(|old| running[*old].take_if(can_keep));
-            let keeps_previous = previous.is_some();
-            self.running.extend(previous);
-            failures.push(RejectedListener {
-                listener: name.to_owned(),
-                reason: error.to_string(),
-                keeps_previous_config: keeps_previous,
-            });
-        }
-        for open in running.into_iter().flatten() {
-            let listener_name = open.name();
-            let address = open.config().socket_address();
-            tracing::info!(listener = listener_name, %address, "listener closing");
-            self.draining.spawn(open.listener.drain(drain_timeout));
-        }
+    /// Waits until the mesh needs a listener. Returns `None` immediately if there is no mesh.
+    pub(super) async fn next_request(&self) -> Option<ListenerRequest> {
+        self.mesh.as_ref()?.next_request().await
     }
 
-    /// Returns `true` if a running listener's address conflicts with that of `other`.
-    fn has_address_conflict(&self, other: &RunningListener) -> bool {
-        self.running.iter().any(|open| open.config().conflicts_with(other.config()))
+    pub(super) fn open_requested(&mut self, ListenerRequest { key, reply }: ListenerRequest) {
+        let Some(mesh) = &self.mesh else { return };
+        let handle = self.on_demand.get_or_open(key, mesh, &mut self.host);
+        if self.is_pod_terminating {
+            self.ask_clients_to_disconnect();
+        }
+        // The connection may have closed in the meantime.
+        let _ = reply.send(handle);
+    }
+
+    pub(super) fn close_unused(&mut self) {
+        if let Some(mesh) = &self.mesh {
+            self.on_demand.close_unused(mesh, &mut self.host);
+        }
     }
 
     /// Asks remote clients to disconnect after their next response, while still accepting connections. Also
-    /// applies to listeners opened later.
+    /// applies to listeners opened later. The application is exempt, because it cannot switch to another pod.
     pub(super) fn ask_clients_to_disconnect(&mut self) {
         self.is_pod_terminating = true;
-        self.running.iter().for_each(|open| open.listener.ask_clients_to_disconnect());
-    }
-
-    /// Returns the names of listeners that are still waiting for their first backend discovery results.
-    pub(super) fn names_awaiting_discovery(&self) -> Vec<String> {
-        let waiting = self.running.iter().filter(|open| !*open.listener.synced().borrow());
-        waiting.map(|open| open.name().to_owned()).collect()
-    }
-
-    /// Waits until every listener has received its first backend discovery results.
-    pub(super) async fn wait_for_discovery(&self) {
-        for open in &self.running {
-            // An error means that the listener was dropped, so there is nothing to wait for.
-            let _ = open.listener.synced().wait_for(|synced| *synced).await;
-        }
-    }
-
-    /// Returns each listener's backends, which the key-value store exposes to its clients.
-    fn backends_by_listener(&self) -> Vec<kv::ListenerBackends> {
-        let listeners = self.running.iter().filter(|open| !open.config().backend_sources().is_empty());
-        let listener = |open: &RunningListener| kv::ListenerBackends {
-            name: open.name().to_owned(),
-            backend_lists: open.listener.backend_lists(),
-            backend_sets: open.desired.prepared.backend_sets.clone(),
-        };
-        listeners.map(listener).collect()
+        let inbound = self.configured.inbound().chain(self.on_demand.inbound());
+        inbound.for_each(Listener::ask_clients_to_disconnect);
     }
 
     /// Returns the key-value service, which holds a store if one is configured.
-    pub(super) fn kv_service(&self) -> &kv::KvService {
-        &self.kv_service
+    pub(super) fn kv_service(&self) -> &KvService {
+        &self.host.kv_service
     }
 
-    /// Returns a message for each problem that a running listener currently reports.
+    pub(super) fn discovery(&self) -> &Discovery {
+        &self.host.discovery
+    }
+
     pub(super) fn problems(&self) -> impl Iterator<Item = String> {
-        let logins = self.services.credential_stores.oidc_clients.problems();
-        self.running.iter().flat_map(|open| open.listener.problems()).chain(logins)
+        self.configured.problems().chain(self.host.services.credential_stores.oidc_clients.problems())
     }
 
-    /// Returns the number of open connections, excluding those of removed listeners.
-    pub(super) fn connection_count(&self) -> usize {
-        self.running.iter().map(|open| open.listener.connections()).sum()
-    }
-
-    /// Stops accepting on all listeners and lets requests finish. The key-value store shuts down as soon as
-    /// its own clients have disconnected, without waiting for the proxy listeners. This leaves it time to
-    /// write its data to peers and to disk.
+    /// Stops accepting on all listeners, lets requests finish and stops the workers. The key-value store shuts
+    /// down as soon as its own clients have disconnected, which leaves it time to write its data to peers and
+    /// to disk.
     pub(super) async fn drain(mut self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
-        let (store_listeners, proxy_listeners): (Vec<RunningListener>, Vec<RunningListener>) =
-            self.running.drain(..).partition(|open| open.config().is_kv());
-        let drain = |open: Vec<RunningListener>, drain_timeout: Duration| {
-            join_all(open.into_iter().map(move |open| open.listener.drain(drain_timeout)))
-        };
+        let [store, proxies] = self.configured.into_listeners();
+        let proxies = proxies.chain(self.on_demand.into_listeners());
         let stop_store = async {
-            drain(store_listeners, timeout / 2).await;
+            join_all(store.map(|listener| listener.drain(timeout / 2))).await;
             let remaining = deadline.saturating_duration_since(Instant::now());
-            self.kv_service.shutdown(remaining.max(MIN_KV_SHUTDOWN_TIMEOUT)).await;
+            self.host.kv_service.shutdown(remaining.max(MIN_KV_SHUTDOWN_TIMEOUT)).await;
         };
-        tokio::join!(drain(proxy_listeners, timeout), stop_store);
-        if time::timeout(timeout, self.draining.join_all()).await.is_err() {
+        let (.., removed) = tokio::join!(
+            join_all(proxies.map(|listener| listener.drain(timeout))),
+            stop_store,
+            OptionFuture::from(self.mesh.map(|mesh| mesh.drain(timeout))),
+            time::timeout_at(deadline, self.host.draining.join_all()),
+        );
+        if removed.is_err() {
             tracing::debug!("timed out draining a removed listener");
         }
+        self.host.workers.shutdown(WORKER_SHUTDOWN_TIMEOUT).await;
     }
-
-    fn open(&self, prepared: &PreparedListener, workers: &Workers) -> Result<Box<dyn Listener>, BindError> {
-        listener::open(
-            prepared,
-            workers,
-            &self.metrics,
-            &self.kv_service,
-            self.mesh.as_ref().map(|(_, feeder)| feeder),
-        )
-    }
-
-    /// Prepares the key-value store's configuration. Returns `None` if no store is configured.
-    fn prepare_kv_store(
-        &mut self,
-        config: &RuntimeConfig,
-        discovery: &mut Discovery,
-    ) -> Option<Result<kv::PreparedKvConfig, String>> {
-        let desired = config.kv()?;
-        if let Some(problem) = config.blocked_reason(KV_STORE_DISPLAY_NAME) {
-            return Some(Err(problem.to_string()));
-        }
-        let prepared = self.kv_service.prepare(desired, |sources| discovery.subscribe(sources));
-        Some(prepared.map_err(|error| error.to_string()))
-    }
-
-    /// Loads each listener's resources and subscribes to its backend sources, reusing backend sets whose
-    /// sources are unchanged. A listener that cannot be prepared keeps its previous configuration, unless
-    /// another listener takes its address.
-    fn prepare_listeners(
-        &self,
-        config: &RuntimeConfig,
-        discovery: &mut Discovery,
-        failures: &mut Vec<RejectedListener>,
-    ) -> Vec<DesiredListener> {
-        let sets = self.running.iter().map(|open| {
-            let endpoint = ListenerEndpoint::from(open.config());
-            let sources = open.config().backend_sources().into_iter();
-            let sets = sources.zip(&open.desired.prepared.backend_sets);
-            sets.map(move |(sources, backends)| (endpoint.clone(), sources, backends))
-        });
-        let existing: Vec<(ListenerEndpoint, &[WeightedSource], &BackendSetReceiver)> =
-            sets.flatten().collect();
-        let mut subscribe = |endpoint: &ListenerEndpoint, sources: &[WeightedSource]| {
-            let mut existing = existing.iter();
-            match existing.find(|(from, existing, _)| from == endpoint && *existing == sources) {
-                Some((_, _, backends)) => (*backends).clone(),
-                None => discovery.subscribe_for_listener(endpoint, sources),
-            }
-        };
-        let tls = &self.tls;
-        let services = &self.services;
-        let checks = &self.health_checks;
-        let mut builder = ListenerBuilder {
-            tls,
-            services,
-            health_checks: checks,
-            subscribe_to_sources: &mut subscribe,
-            backend_sets: Vec::new(),
-        };
-        let mut desired = Vec::new();
-        let mut failed = Vec::new();
-        for listener in config.listeners() {
-            if listener.is_kv() && self.kv_service.store().is_none() {
-                continue;
-            }
-            let previous = self.running.iter().find(|open| open.name() == listener.name());
-            let previous = previous.map(|open| &open.desired);
-            let prepared = match (config.blocked_reason(listener.name()), previous) {
-                (Some(problem), _) => Err(problem.to_string()),
-                (None, Some(same)) if same.config == *listener => Ok(same.prepared.clone()),
-                (None, _) => {
-                    let prepared = builder.prepare(listener, previous.map(|previous| &previous.prepared));
-                    prepared.map_err(|problems| describe_first_problem(listener.name(), &problems))
-                }
-            };
-            match prepared {
-                Ok(prepared) => desired.push(DesiredListener { config: listener.clone(), prepared }),
-                Err(reason) => failed.push((listener.name(), previous, reason)),
-            }
-        }
-        for (name, previous, reason) in failed {
-            let is_address_free = |previous: &&DesiredListener| {
-                !desired.iter().any(|other| other.config.conflicts_with(&previous.config))
-            };
-            let previous = previous.filter(is_address_free).cloned();
-            failures.push(RejectedListener {
-                listener: name.to_owned(),
-                reason,
-                keeps_previous_config: previous.is_some(),
-            });
-            desired.extend(previous);
-        }
-        desired
-    }
-}
-
-impl RunningListener {
-    /// Describes the listener for the mesh, if tunnels can lead to it.
-    fn for_tunnels(&self) -> Option<WrittenListener> {
-        let (is_http, has_tls) = match self.config() {
-            ValidatedListener::Http(http) => (true, http.tls.is_some()),
-            ValidatedListener::Tcp(tcp) => (false, tcp.tls.is_some()),
-            _ => return None,
-        };
-        Some(WrittenListener {
-            endpoint: self.config().into(),
-            feeder: self.listener.feeder()?,
-            is_http,
-            has_tls,
-        })
-    }
-
-    fn config(&self) -> &ValidatedListener {
-        &self.desired.config
-    }
-
-    fn name(&self) -> &str {
-        self.desired.config.name()
-    }
-}
-
-/// Formats the first of a listener's problems as an error message. The other problems are omitted.
-fn describe_first_problem(listener: &str, problems: &[Problem]) -> String {
-    problems.first().map(|problem| format!("listener {listener}: {problem}")).unwrap_or_default()
 }

@@ -24,6 +24,8 @@ use sidecar_net::{
 };
 use tokio::time::timeout;
 
+use crate::mesh::ListenerSpec;
+
 /// Everything needed to open a listener.
 #[derive(Clone)]
 pub(crate) struct PreparedListener {
@@ -50,6 +52,8 @@ pub(crate) struct ListenerBuilder<'a> {
     /// Subscribes a listener to backend sources and returns the resulting backend set.
     pub(crate) subscribe_to_sources:
         &'a mut dyn FnMut(&ListenerEndpoint, &[WeightedSource]) -> BackendSetReceiver,
+    /// Set if the listener belongs to the mesh.
+    pub(crate) mesh_spec: Option<&'a ListenerSpec>,
     /// The backend sets collected for the listener being prepared.
     pub(crate) backend_sets: Vec<BackendSetReceiver>,
 }
@@ -126,12 +130,16 @@ impl ListenerBuilder<'_> {
             sites.push(SiteInput {
                 name: site.name.clone(),
                 tls: self.tls_client(&format!("sites[{index}].tls"), tls, TlsStartMode::Immediate, problems),
-                protocol: Some(site.settings.protocol.unwrap_or_default()),
+                // Without a protocol, a site of the mesh follows the client.
+                protocol: site.settings.protocol.or(self.mesh_spec.is_none().then(Default::default)),
                 backends: self.subscribe_backends(endpoint, &site.backends),
             });
         }
         let filters = Filters::new(listener, self.services, previous);
-        let filters = filters.map_err(|errors| problems.extend(errors)).ok()?;
+        let mut filters = filters.map_err(|errors| problems.extend(errors)).ok()?;
+        if let Some(edge) = self.mesh_spec.and_then(|spec| spec.unsent_edge.clone()) {
+            filters = filters.with_unsent_mesh_edge(edge);
+        }
         Some(http::ListenerResources {
             tls,
             filters: Arc::new(filters),
