@@ -216,6 +216,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn bind_error_names_listener_and_remedy() {
+        let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = occupied.local_addr().unwrap().into();
+        let workers = Workers::start(1).unwrap();
+        let error = ListenSocket::open("minio", &address, &workers).err().unwrap().to_string();
+        assert!(error.starts_with("listener minio cannot listen on 127.0.0.1:"), "{error}");
+        assert!(error.ends_with("choose another port, or stop the process that uses it"), "{error}");
+    }
+
+    #[tokio::test]
     async fn connections_inherit_keepalive_from_listener() {
         let workers = Workers::start(1).unwrap();
         let (socket, mut queues) = ListenSocket::open("a", &([127, 0, 0, 1], 0).into(), &workers).unwrap();

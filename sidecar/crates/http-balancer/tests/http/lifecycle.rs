@@ -8,10 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use prometheus_client::registry::Registry;
 use sidecar_core::balance::{BackendSet, ListenerStatus};
-use sidecar_http_balancer::{HttpMetrics, Listener, ListenerResources};
-use sidecar_net::Workers;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -23,7 +20,7 @@ use crate::support::{
     MockBackend, TestSidecar, TestSite,
     frames::{Frame, HEADERS},
     h2::{H2Client, collect_body, get},
-    listener_config, wait_until, with_step_timeout,
+    wait_until, with_step_timeout,
 };
 
 const BODY_SIZE: usize = 64 << 20;
@@ -124,18 +121,6 @@ async fn reports_synced_once_backends_known() {
     assert!(sidecar.get("/").await.text().contains("site primary: backends have not been discovered yet"));
     sidecar.sites[0].set_backends(&[]);
     with_step_timeout("the first backend set", synced.wait_for(|synced| *synced)).await.unwrap();
-}
-
-#[tokio::test]
-async fn bind_error_names_listener_and_remedy() {
-    let occupied = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let config = listener_config("minio", occupied.local_addr().unwrap().port(), serde_json::json!({}));
-    let workers = Workers::start(1).unwrap();
-    let metrics = HttpMetrics::register(&mut Registry::default());
-    let error =
-        Listener::open(&config, ListenerResources::default(), &workers, metrics).err().unwrap().to_string();
-    assert!(error.starts_with("listener minio cannot listen on 127.0.0.1:"), "{error}");
-    assert!(error.ends_with("choose another port, or stop the process that uses it"), "{error}");
 }
 
 /// Writes up to about `limit` bytes, stopping once a write blocks for a second. Adds the bytes written to

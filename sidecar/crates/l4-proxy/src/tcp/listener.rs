@@ -7,7 +7,7 @@ use crds::{config, units::Address};
 use parking_lot::Mutex;
 use sidecar_core::balance::{BackendList, Balancer, BalancerConfig, HealthChecks, ListenerStatus, SiteInput};
 use sidecar_net::{
-    BindError, ConnectionFeeder, ListenSocket, WorkerQueue, Workers,
+    ConnectionFeeder, ListenSocket, WorkerQueue, Workers,
     tls::{TlsClient, TlsServer},
 };
 use tokio::{
@@ -78,19 +78,7 @@ struct ReloadableState {
 }
 
 impl TcpListener {
-    /// Binds the socket and starts serving. Must be called on the control runtime, which also runs the health
-    /// checks.
-    pub fn open(
-        config: &config::TcpListener,
-        parts: TcpListenerParts,
-        workers: &Workers,
-        metrics: &Metrics,
-    ) -> Result<Self, BindError> {
-        let socket = ListenSocket::open(&config.name, &config.socket_address(), workers)?;
-        Ok(Self::start(socket, config, parts, workers, metrics))
-    }
-
-    /// Like [`Self::open`], for a socket that is already open.
+    /// Starts serving. Must be called on the control runtime, which also runs the health checks.
     pub fn start(
         (socket, queues): (ListenSocket, Vec<WorkerQueue>),
         config: &config::TcpListener,

@@ -18,7 +18,7 @@ use sidecar_core::{
 };
 use sidecar_l4_proxy::{ConnectionLogger, Metrics, TcpListener as Listener, TcpListenerParts};
 use sidecar_net::{
-    Workers,
+    ListenSocket, Workers,
     postgres::ALPN,
     tls::{TlsClient, TlsServer, TlsStartMode},
 };
@@ -68,7 +68,8 @@ impl TcpSidecar {
         let (backends_tx, receiver) = watch::channel(backend_set(backends));
         let config = listener_config(overrides);
         let parts = listener_parts(&config, &receiver, &lines);
-        let listener = Listener::open(&config, parts, &workers, &metrics).unwrap();
+        let socket = ListenSocket::open(&config.name, &config.socket_address(), &workers).unwrap();
+        let listener = Listener::start(socket, &config, parts, &workers, &metrics);
         Self { listener, output, lines, registry, backends_tx, workers }
     }
 

@@ -11,7 +11,7 @@ use sidecar_core::balance::{
     BackendList, Balancer, BalancerConfig, HealthCheckCallback, HealthCheckEvent, HealthChecks,
     ListenerStatus, RetryBudget, SiteInput,
 };
-use sidecar_net::{BindError, ConnectionFeeder, ListenSocket, WorkerQueue, Workers, tls::TlsServer};
+use sidecar_net::{ConnectionFeeder, ListenSocket, WorkerQueue, Workers, tls::TlsServer};
 use tokio::{sync::watch, task::spawn_local};
 
 use super::{
@@ -48,19 +48,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds the socket and starts serving. Must be called on the control runtime, which also runs the health
-    /// checks.
-    pub fn open(
-        config: &HttpListener,
-        resources: ListenerResources,
-        workers: &Workers,
-        metrics: Arc<HttpMetrics>,
-    ) -> Result<Self, BindError> {
-        let socket = ListenSocket::open(&config.name, &config.socket_address(), workers)?;
-        Ok(Self::start(socket, config, resources, workers, &metrics))
-    }
-
-    /// Like [`Self::open`], for a socket that is already open.
+    /// Starts serving. Must be called on the control runtime, which also runs the health checks.
     pub fn start(
         (socket, queues): (ListenSocket, Vec<WorkerQueue>),
         config: &HttpListener,

@@ -34,7 +34,8 @@ async fn open_call() -> OpenCall {
     let site = SiteInput { name: "main".to_owned(), backends, tls: None, protocol: Some(Default::default()) };
     let workers = Workers::start(1).unwrap();
     let resources = ListenerResources { sites: vec![site], ..ListenerResources::default() };
-    let listener = Listener::open(&config, resources, &workers, Arc::default()).unwrap();
+    let bound = ListenSocket::open(&config.name, &config.socket_address(), &workers).unwrap();
+    let listener = Listener::start(bound, &config, resources, &workers, &HttpMetrics::default());
     let mut settings = ListenerSettings::from(&config);
     assert!(settings.timeouts.pings_extend_idle_timeout);
     settings.timeouts.first_byte = IDLE_TIMEOUT;

@@ -33,7 +33,7 @@ use sidecar_core::{
 use sidecar_http_balancer::{
     CacheRegistry, Filters, HttpChallenge, HttpMetrics, Listener, ListenerResources, SharedServices,
 };
-use sidecar_net::{Workers, dns::SystemDns};
+use sidecar_net::{ListenSocket, Workers, dns::SystemDns};
 use testkit::free_port;
 pub(crate) use testkit::output::CapturedOutput;
 pub(crate) use testkit::{wait_until, with_step_timeout};
@@ -187,7 +187,8 @@ impl TestSidecar {
             sites: sites.iter().map(TestSite::to_input).collect(),
             health_checks: HealthChecks::default(),
         };
-        let listener = Listener::open(&config, parts.clone(), &workers, metrics).unwrap();
+        let socket = ListenSocket::open(&config.name, &config.socket_address(), &workers).unwrap();
+        let listener = Listener::start(socket, &config, parts.clone(), &workers, &metrics);
         Self {
             listener,
             registry,
