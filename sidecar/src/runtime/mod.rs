@@ -7,54 +7,39 @@ mod admin_port;
 mod app_exit;
 pub mod check;
 mod command_socket;
+mod config_selector;
 mod control;
 mod drain;
 pub(crate) mod hooks;
 mod listeners;
 mod service_manager;
+mod services;
 mod signals;
 pub(crate) mod status_socket;
 pub(crate) mod tap;
 
-use std::{
-    fmt, io,
-    net::SocketAddr,
-    num::NonZeroUsize,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fmt, io, net::SocketAddr, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
 pub use app_exit::PodName;
-use crds::names;
 use prometheus_client::registry::Registry;
 use sidecar_core::{
     config::source::{self, ConfigDocument, ConfigOrigin, ConfigUpdate},
-    discovery::{Discovery, Locality},
-    kubernetes::Cluster,
-    state::StateDir,
-    telemetry::{self, log_writer::AccessLogWriter, spans::SpanExporters},
+    discovery::Locality,
+    telemetry,
 };
-use sidecar_http_balancer as http;
-use sidecar_kv_server as kv;
-use sidecar_kv_server::files::{self, FileManager};
-use sidecar_l4_proxy as l4;
 use sidecar_net as net;
-use sidecar_net::{Workers, dns::SystemDns};
-use sidecar_s3_cache as cache;
-use sidecar_s3_cache::credentials;
 use tokio::{
     sync::{mpsc, oneshot},
     time,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::{control::ControlLoop, signals::ShutdownSignals};
+use self::{
+    config_selector::ConfigSelector, control::ControlLoop, services::Services, signals::ShutdownSignals,
+};
 use crate::{
-    acme::CertificateManager,
     admin::{self, AdminError, SidecarHealth},
-    identity,
-    mesh::{Mesh, MeshOptions},
+    mesh::MeshOptions,
 };
 
 /// Time allowed for background tasks to exit after all connections have closed.
@@ -160,6 +145,26 @@ pub enum RuntimeError {
     RequiredConfigFailed(String),
 }
 
+#[derive(Default)]
+struct BackgroundTasks {
+    tracker: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl BackgroundTasks {
+    fn spawn(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
+        self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    async fn shutdown(self) {
+        self.stop.cancel();
+        self.tracker.close();
+        if time::timeout(TASK_SHUTDOWN_TIMEOUT, self.tracker.wait()).await.is_err() {
+            tracing::debug!(tasks = self.tracker.len(), "timed out waiting for background tasks to exit");
+        }
+    }
+}
+
 /// Runs the sidecar until it receives a shutdown signal and has drained.
 pub fn run(options: RuntimeOptions) -> Result<(), RuntimeError> {
     // One thread is enough for the control loop and its tasks, since traffic is handled by the worker
@@ -176,121 +181,39 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     let mut signals = ShutdownSignals::install(options.stop.clone(), app_exited.clone())
         .map_err(RuntimeError::SignalHandlerSetup)?;
     net::raise_descriptor_limit();
-    let workers = Workers::start(options.threads.get()).map_err(RuntimeError::ThreadSpawn)?;
-    let tasks = TaskTracker::new();
-    let stop = CancellationToken::new();
-
+    let tasks = BackgroundTasks::default();
     let mut registry = Registry::default();
     telemetry::process::register(&mut registry);
     let metrics = telemetry::metrics::ControlMetrics::register(&mut registry);
-    let listener_metrics = listeners::AllListenerMetrics {
-        http: http::HttpMetrics::register(&mut registry),
-        tcp: l4::Metrics::register(&mut registry),
-        udp: l4::UdpMetrics::register(&mut registry),
-        kv: kv::KvMetrics::register(&mut registry),
-    };
-    if let Some(path) = options.status_socket.take() {
-        let server = status_socket::serve(path, listener_metrics.tcp.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(server));
-    }
-    let tls = net::tls::TlsStore::register(&mut registry);
-    let dns = Arc::new(SystemDns::default());
-    let key_sets = sidecar_auth::JwksRegistry::register(&mut registry, tls.clone(), dns.clone());
-    let oidc_clients = sidecar_auth::OidcClients::register(&mut registry);
-    let credential_stores = sidecar_auth::CredentialStores {
-        key_sets,
-        oidc_clients,
-        ..sidecar_auth::CredentialStores::default()
-    };
-    tasks.spawn(stop.clone().run_until_cancelled_owned(credential_stores.clone().watch()));
-    let log_writer =
-        AccessLogWriter::start(io::stdout(), &mut registry).map_err(RuntimeError::ThreadSpawn)?;
-    // Do not give the span exporters the stop token, because canceling them would discard pending spans. They
-    // exit on their own after sending their last span.
-    let span_exports = TaskTracker::new();
-    let exporters = SpanExporters::register(&mut registry, tls.clone(), dns.clone(), span_exports.clone());
-    let caches = http::CacheRegistry::new(cache::CacheStoreMetrics::register(&mut registry));
-    let acme_challenge = http::HttpChallenge::default();
-    let shared_services = http::SharedServices {
-        log_writer: log_writer.clone(),
-        credential_stores,
-        exporters,
-        caches: caches.clone(),
-        acme_challenge: acme_challenge.clone(),
-    };
-    let certificates = CertificateManager::register(&mut registry, tls.clone(), dns.clone(), acme_challenge);
-    tasks.spawn(stop.clone().run_until_cancelled_owned(certificates.clone().run()));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(tls.clone().watch_files()));
+    let services = Services::start(&options, &mut registry, &tasks)?;
+    let output = services.output.clone();
+
     let leave = CancellationToken::new();
     let health = Arc::new(SidecarHealth::new());
-    tasks.spawn(
-        stop.clone().run_until_cancelled_owned(service_manager::report_status_to_systemd(health.clone())),
-    );
-    let state = Arc::new(StateDir::new(options.state_dir.clone()));
-    state.create_dir();
+    tasks.spawn(service_manager::report_status_to_systemd(health.clone()));
     if let Some(directory) = &options.state_dir {
-        let hooks = hooks::serve(directory.clone(), leave.clone(), health.clone(), log_writer.tap().clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(hooks));
+        let tap = output.log_writer.tap().clone();
+        tasks.spawn(hooks::serve(directory.clone(), leave.clone(), health.clone(), tap));
     }
-    let identity = build_identity_manager(&options, &mut registry, &tls, dns.clone());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(identity.clone().run()));
-    let allow_commands = options.config.has_no_api_server_source();
-    let services = files::FileManagerDeps {
-        tls: tls.clone(),
-        dns: dns.clone(),
-        state_dir: state.clone(),
-        allow_commands,
-    };
-    let files = FileManager::start(services, &mut registry, &tasks, stop.clone());
-    let mesh =
-        options.mesh.take().map(|options| Mesh::start(options, tls.identity(), &workers, &mut registry));
-    let mesh = mesh.transpose()?;
-    let mesh_state = mesh.as_ref().map(|mesh| Arc::clone(mesh.state()));
-    let credentials = Arc::new(credentials::CredentialsEndpoint::default());
     let mut endpoints = admin::AdminEndpoints::new(health.clone(), registry)
-        .with_credentials(credentials.clone())
-        .with_mesh(mesh_state.clone());
+        .with_credentials(services.credentials.clone())
+        .with_mesh(services.listeners.mesh_state().cloned());
     if options.local_metrics {
         endpoints = endpoints.restrict_metrics_to_pod();
     }
     if options.mode == ShutdownMode::Container {
         endpoints = endpoints.with_quit_endpoint(app_exited.clone());
     }
-    let admin_address = admin_port::serve(options.admin_address, endpoints, &tasks, &stop).await?;
+    let admin_address =
+        admin_port::serve(options.admin_address, endpoints, &tasks.tracker, &tasks.stop).await?;
 
-    let cluster = Arc::new(Cluster::default().with_identity(tls.identity().clone()));
     if let Some(pod) = options.own_pod.take().filter(|_| options.mode == ShutdownMode::Container) {
-        let pod_watch = app_exit::watch_pod(cluster.clone(), pod, app_exited.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(pod_watch));
+        tasks.spawn(app_exit::watch_pod(services.cluster.clone(), pod, app_exited.clone()));
     }
-    let discovery = Discovery::new(cluster.clone(), dns, state.clone(), tasks.clone(), stop.clone())
-        .with_locality(options.locality.clone())
-        .with_tunnels(mesh_state.map(|mesh| Arc::clone(mesh.tunnel_client())));
-    let mut config_updates = watch_config(&options, &cluster, &identity, &tasks, &stop);
-    let admin_address_tx = options.admin_address_tx.take();
-    let listeners = listeners::ListenerManager::new(
-        workers,
-        discovery,
-        listener_metrics,
-        tls,
-        shared_services,
-        mesh,
-        &state,
-    );
-    let mut control = ControlLoop::new(
-        options.config.clone(),
-        admin_address,
-        listeners,
-        caches.clone(),
-        identity,
-        certificates,
-        metrics,
-        state,
-        files,
-        credentials,
-        health.clone(),
-        admin_address_tx,
-    );
+    let mut config_updates = watch_config(&options.config, &services, &tasks);
+    let selector =
+        ConfigSelector::new(options.config.clone(), admin_address, health.clone(), metrics.clone());
+    let mut control = ControlLoop::new(selector, services, health.clone(), metrics, options.admin_address_tx);
     tracing::info!(config = %options.config, threads = options.threads, "started");
 
     let signal = control
@@ -302,82 +225,32 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     tracing::info!(signal, ?mode, "stopping");
     let stopped = health.run_with_heartbeat(async {
         control.drain(mode).await;
-        flush(&caches, &log_writer, &span_exports, FLUSH_TIMEOUT).await;
+        output.flush(FLUSH_TIMEOUT).await;
     });
     tokio::select! {
         () = stopped => tracing::info!("stopped"),
         signal = signals.next() => {
             tracing::warn!(signal, "received a second signal; exiting immediately");
-            flush(&caches, &log_writer, &span_exports, TASK_SHUTDOWN_TIMEOUT).await;
+            output.flush(TASK_SHUTDOWN_TIMEOUT).await;
         }
     }
-    stop.cancel();
-    tasks.close();
-    if time::timeout(TASK_SHUTDOWN_TIMEOUT, tasks.wait()).await.is_err() {
-        tracing::debug!(tasks = tasks.len(), "timed out waiting for background tasks to exit");
-    }
+    tasks.shutdown().await;
     Ok(())
 }
 
-/// Finishes pending output after the last request. The background tasks must still be running, because they
-/// supply credentials and certificates.
-async fn flush(
-    caches: &http::CacheRegistry,
-    log_writer: &AccessLogWriter,
-    span_exports: &TaskTracker,
-    limit: Duration,
-) {
-    span_exports.close();
-    let (cached, exported, ()) = tokio::join!(
-        time::timeout(limit, caches.flush()),
-        time::timeout(limit, span_exports.wait()),
-        log_writer.finish(limit),
-    );
-    if cached.is_err() {
-        tracing::warn!("exiting before all cache writes have finished; check the cache's disk and store");
-    }
-    if exported.is_err() {
-        tracing::warn!("exiting before all spans were exported; check the collector");
-    }
-}
-
-/// Creates the identity manager. If the configuration is a mounted ConfigMap, the CA bundle is read from the
-/// same directory.
-fn build_identity_manager(
-    options: &RuntimeOptions,
-    registry: &mut Registry,
-    tls: &net::tls::TlsStore,
-    dns: Arc<SystemDns>,
-) -> identity::IdentityManager {
-    let mounted = match &options.config {
-        ConfigInput::Watched { path, .. } if path.is_dir() => Some(path.join(names::IDENTITY_BUNDLE)),
-        ConfigInput::Watched { .. } | ConfigInput::Static(_) => None,
-    };
-    let paths = identity::IdentityPaths {
-        directory: options.state_dir.as_ref().map(|path| path.join(names::identity::CERTIFICATE_SUBDIR)),
-        mounted_ca_bundle: mounted,
-        token: Path::new(names::volumes::TOKEN_PATH).join(names::identity::TOKEN_FILE),
-    };
-    identity::IdentityManager::register(registry, tls.identity().clone(), paths, dns)
-}
-
 fn watch_config(
-    options: &RuntimeOptions,
-    cluster: &Arc<Cluster>,
-    identity: &identity::IdentityManager,
-    tasks: &TaskTracker,
-    stop: &CancellationToken,
+    input: &ConfigInput,
+    services: &Services,
+    tasks: &BackgroundTasks,
 ) -> mpsc::Receiver<source::ConfigUpdate> {
     let (sender, receiver) = mpsc::channel(CONFIG_QUEUE_CAPACITY);
-    match options.config.clone() {
+    match input.clone() {
         ConfigInput::Watched { path, config_map, .. } => {
-            let file = source::file::watch(path, sender.clone());
-            tasks.spawn(stop.clone().run_until_cancelled_owned(file));
+            tasks.spawn(source::file::watch(path, sender.clone()));
             if let Some(ConfigMapName { namespace, name }) = config_map {
-                let identity = identity.clone();
+                let identity = services.identity.clone();
                 let on_bundle = move |pem: &str| identity.save_ca_bundle(pem);
-                let api = source::api::watch(cluster.clone(), namespace, name, sender, on_bundle);
-                tasks.spawn(stop.clone().run_until_cancelled_owned(api));
+                tasks.spawn(source::api::watch(services.cluster.clone(), namespace, name, sender, on_bundle));
             }
         }
         ConfigInput::Static(document) => {

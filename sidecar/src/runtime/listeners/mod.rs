@@ -2,6 +2,7 @@
 //! readiness, problems and the key-value store's `/backends`.
 
 mod configured;
+mod failures;
 mod listener;
 mod on_demand;
 mod parts;
@@ -13,7 +14,7 @@ use futures::future::{OptionFuture, join_all};
 use sidecar_core::{config::RuntimeConfig, discovery::Discovery, state::StateDir};
 use sidecar_http_balancer::SharedServices;
 use sidecar_kv_server::KvService;
-use sidecar_net::{Workers, tls::TlsStore};
+use sidecar_net::{Workers, captured, pod_ip, tls::TlsStore, wildcard_address};
 use tokio::{
     task::JoinSet,
     time::{self, Instant},
@@ -21,13 +22,14 @@ use tokio::{
 
 use self::{
     configured::ConfiguredListeners,
+    failures::ListenerFailures,
     listener::{Listener, ListenerHost},
     on_demand::OnDemandListeners,
 };
 pub(super) use self::{listener::AllListenerMetrics, parts::ListenerBuilder};
 use crate::{
     admin::RejectedListener,
-    mesh::{ListenerRequest, Mesh},
+    mesh::{ListenerRequest, Mesh, MeshState},
 };
 
 /// Time allowed for the key-value store's last snapshot and replication, even if the drain timeout is used up.
@@ -37,6 +39,7 @@ const WORKER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct ListenerManager {
     pub(super) configured: ConfiguredListeners,
+    pub(super) failures: ListenerFailures,
     on_demand: OnDemandListeners,
     pub(super) mesh: Option<Mesh>,
     host: ListenerHost,
@@ -60,6 +63,7 @@ impl ListenerManager {
             ListenerHost { workers, discovery, metrics, tls, services, kv_service, mesh_feeder, draining };
         Self {
             configured: ConfiguredListeners::default(),
+            failures: ListenerFailures::default(),
             on_demand: OnDemandListeners::default(),
             mesh,
             host,
@@ -67,14 +71,21 @@ impl ListenerManager {
         }
     }
 
-    /// Applies the mesh's directory, and returns the rest of `config`. The mesh makes its own copy, so the
-    /// parser's memory pages can be released.
-    pub(super) fn apply_mesh(&mut self, config: RuntimeConfig) -> RuntimeConfig {
+    /// Applies the mesh's directory, and returns the rest of `config` with the addresses of this pod. The mesh
+    /// makes its own copy, so the parser's memory pages can be released.
+    pub(super) fn apply_mesh(&mut self, mut config: RuntimeConfig) -> RuntimeConfig {
         if let Some(mesh) = &self.mesh {
             mesh.apply(config.mesh().map(Arc::as_ref), &self.host.discovery);
             self.on_demand.apply(mesh, &mut self.host);
+        } else {
+            // In a pod, the operator reports this instead.
+            if config.mesh().is_some() && config.policy().is_none() {
+                tracing::warn!("the mesh section has no effect; start the sidecar with --mesh");
+            }
+            config = config.without_mesh();
         }
-        config.without_mesh()
+        let config = config.with_usable_wildcards(wildcard_address(), pod_ip());
+        config.with_captured_ports(captured::pod_ports()).without_mesh()
     }
 
     /// Applies the listeners of `config`, and returns those that could not be opened or updated.
@@ -87,6 +98,16 @@ impl ListenerManager {
             self.ask_clients_to_disconnect();
         }
         failures
+    }
+
+    /// Retries the failed listeners if their backoff has elapsed, and returns `true` if it did.
+    pub(super) async fn retry(&mut self, config: &RuntimeConfig) -> bool {
+        let is_due = self.failures.is_retry_due();
+        if is_due {
+            let failures = self.apply(config).await;
+            self.failures.record_retry(failures, config);
+        }
+        is_due
     }
 
     /// Waits until the mesh needs a listener. Returns `None` immediately if there is no mesh.
@@ -121,6 +142,10 @@ impl ListenerManager {
     /// Returns the key-value service, which holds a store if one is configured.
     pub(super) fn kv_service(&self) -> &KvService {
         &self.host.kv_service
+    }
+
+    pub(super) fn mesh_state(&self) -> Option<&Arc<MeshState>> {
+        self.mesh.as_ref().map(Mesh::state)
     }
 
     pub(super) fn discovery(&self) -> &Discovery {

@@ -19,11 +19,8 @@ mod tests;
 
 use std::{convert::Infallible, sync::Arc};
 
-use crds::{
-    config::{
-        BackendSource, DnsBackend, DnsGrouping, DnsRecordType, ServiceBackend, Transport, WeightedSource,
-    },
-    units::HttpUrl,
+use crds::config::{
+    BackendSource, DnsBackend, DnsGrouping, DnsRecordType, ServiceBackend, Transport, WeightedSource,
 };
 use sidecar_base::weak_map::WeakMap;
 use sidecar_net::{ListenerEndpoint, dns::DnsResolver, mesh::TunnelClient};
@@ -113,12 +110,6 @@ impl Discovery {
     /// Makes the listeners' TCP connections reach the Services of the mesh through `tunnels`.
     pub fn with_tunnels(self, tunnels: Option<Arc<TunnelClient>>) -> Self {
         Self { tunnels, ..self }
-    }
-
-    /// Sets the URL of the operator's relay, which proxies Service watches. With `None`, watches go directly
-    /// to the API server.
-    pub fn set_relay_url(&self, url: Option<&HttpUrl>) {
-        self.cluster.set_relay_url(url);
     }
 
     /// Like [`subscribe`](Self::subscribe), but omits backends that would loop back to `listener`.
