@@ -9,7 +9,6 @@ pub mod command;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod identity;
-pub mod mesh;
 pub mod preflight;
 mod redirect;
 pub mod reference;

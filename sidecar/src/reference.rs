@@ -9,7 +9,7 @@ use sidecar_l4_proxy as l4;
 use sidecar_net::tls;
 use sidecar_s3_cache as cache;
 
-use crate::{acme, identity, mesh};
+use crate::{acme, identity};
 
 const INTRODUCTION: &str = "Metrics are served at `/metrics` on port 15470 of each injected pod, and on `--admin-address` of a standalone sidecar. Listeners
 and sites are labeled with their configured names, and backends with their addresses. A backend's series are removed along
@@ -25,7 +25,7 @@ pub fn render_metrics_reference() -> String {
 pub fn metric_groups() -> Vec<MetricGroup> {
     let mut groups = Vec::from(http::metric_groups());
     groups.extend(l4::metric_groups());
-    groups.push(MetricGroup { title: "Mesh", metrics: mesh::DESCRIPTORS.to_vec() });
+    groups.push(MetricGroup { title: "Mesh", metrics: sidecar_mesh::DESCRIPTORS.to_vec() });
     groups.push(MetricGroup { title: "Cache store", metrics: cache::DESCRIPTORS.to_vec() });
     groups.push(MetricGroup { title: "Key-value store", metrics: kv::DESCRIPTORS.to_vec() });
     groups.push(MetricGroup { title: "TLS", metrics: tls::DESCRIPTORS.to_vec() });

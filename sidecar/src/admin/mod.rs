@@ -3,12 +3,11 @@
 //! processes in the pod.
 //!
 //! Each connection serves one request. Connections are limited in number and duration, so that idle clients
-//! cannot make the kubelet's probes time out. The application's [`probes`] have their own limits.
+//! cannot make the kubelet's probes time out. The application's probes have their own limits.
 
 mod caller;
 mod credentials;
 pub(crate) mod health;
-mod probes;
 mod respond;
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};

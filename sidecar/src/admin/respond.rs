@@ -12,13 +12,13 @@ use hyper::{
 use parking_lot::Mutex;
 use prometheus_client::{encoding::text::encode, registry::Registry};
 use serde::Serialize;
+use sidecar_mesh::{AppProbes, MeshState};
 use sidecar_s3_cache::credentials;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use top_view::{Dashboard, document};
 
-use super::{LifecyclePhase, SidecarHealth, caller::AdminCaller, probes::AppProbes};
-use crate::mesh::MeshState;
+use super::{LifecyclePhase, SidecarHealth, caller::AdminCaller};
 
 const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 const JSON_CONTENT_TYPE: &str = "application/json";

@@ -9,14 +9,12 @@ use crds::{
     names::MESH_TUNNEL_PORT,
 };
 use sidecar_core::{discovery::Locality, flags::parse_thread_count, telemetry::log};
+use sidecar_mesh::MeshOptions;
 use sidecar_net::wildcard_address;
 use tokio_util::sync::CancellationToken;
 
 use super::default_admin_address;
-use crate::{
-    mesh::MeshOptions,
-    runtime::{self, ConfigInput, ConfigMapName, PodName, ShutdownMode},
-};
+use crate::runtime::{self, ConfigInput, ConfigMapName, PodName, ShutdownMode};
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {

@@ -27,6 +27,7 @@ use sidecar_core::{
     discovery::Locality,
     telemetry,
 };
+use sidecar_mesh::MeshOptions;
 use sidecar_net as net;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -37,10 +38,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use self::{
     config_selector::ConfigSelector, control::ControlLoop, services::Services, signals::ShutdownSignals,
 };
-use crate::{
-    admin::{self, AdminError, SidecarHealth},
-    mesh::MeshOptions,
-};
+use crate::admin::{self, AdminError, SidecarHealth};
 
 /// Time allowed for background tasks to exit after all connections have closed.
 const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -19,6 +19,7 @@ use sidecar_kv_server::{
     files::{FileManager, FileManagerDeps, KeyValueSource},
 };
 use sidecar_l4_proxy as l4;
+use sidecar_mesh::Mesh;
 use sidecar_net::{Workers, dns::SystemDns, tls::TlsStore};
 use sidecar_s3_cache::{CacheStoreMetrics, credentials::CredentialsEndpoint};
 use tokio::time::{self, Instant};
@@ -33,7 +34,6 @@ use crate::{
     acme::CertificateManager,
     admin::RejectedListener,
     identity::{IdentityManager, IdentityPaths},
-    mesh::Mesh,
 };
 
 pub(super) struct Services {

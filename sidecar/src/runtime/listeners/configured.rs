@@ -11,6 +11,7 @@ use sidecar_core::{
     shared_store::SharedStore,
 };
 use sidecar_kv_server as kv;
+use sidecar_mesh::WrittenListener;
 use sidecar_net::{HandoverGuard, ListenerEndpoint};
 
 use super::{
@@ -18,7 +19,7 @@ use super::{
     parts::{ListenerBuilder, PreparedListener},
     plan::{ListenerPlan, plan_changes},
 };
-use crate::{admin::RejectedListener, mesh::WrittenListener};
+use crate::admin::RejectedListener;
 
 /// How long a replacement listener may wait for backend discovery while the old listener keeps serving. This
 /// is long enough for one DNS query per search domain to time out.

@@ -27,10 +27,9 @@ use self::{
     on_demand::OnDemandListeners,
 };
 pub(super) use self::{listener::AllListenerMetrics, parts::ListenerBuilder};
-use crate::{
-    admin::RejectedListener,
-    mesh::{ListenerRequest, Mesh, MeshState},
-};
+use sidecar_mesh::{ListenerRequest, Mesh, MeshState};
+
+use crate::admin::RejectedListener;
 
 /// Time allowed for the key-value store's last snapshot and replication, even if the drain timeout is used up.
 const MIN_KV_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);

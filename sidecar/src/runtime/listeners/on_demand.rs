@@ -3,6 +3,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use sidecar_core::{balance::HealthChecks, config::ValidatedListener};
+use sidecar_mesh::{ListenerHandle, ListenerKey, ListenerSpec, Mesh, NO_TIMEOUT};
 use sidecar_net::limits::LogThrottle;
 use tokio::time::Instant;
 
@@ -10,7 +11,6 @@ use super::{
     listener::{Binding, Listener, ListenerHost},
     parts::{ListenerBuilder, PreparedListener},
 };
-use crate::mesh::{ListenerHandle, ListenerKey, ListenerSpec, Mesh, NO_TIMEOUT};
 
 /// A listener without connections closes after one to two times this, which also ends its watch.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);

@@ -18,13 +18,12 @@ use sidecar_core::{
 use sidecar_http_balancer as http;
 use sidecar_http_balancer::{ALPN, Filters};
 use sidecar_l4_proxy as l4;
+use sidecar_mesh::ListenerSpec;
 use sidecar_net::{
     ListenerEndpoint, postgres,
     tls::{TlsClient, TlsServer, TlsStartMode, TlsStore},
 };
 use tokio::time::timeout;
-
-use crate::mesh::ListenerSpec;
 
 /// Everything needed to open a listener.
 #[derive(Clone)]

@@ -18,7 +18,7 @@ const LABELS: &[&str] = &["direction", "peer", "service", "port", "protocol", "t
 
 crds::metrics! {
     /// The mesh's metrics.
-    pub(crate) const DESCRIPTORS;
+    pub const DESCRIPTORS;
     REQUESTS: Counter = "sidecar_mesh_requests", LABELS,
         "HTTP requests and TCP connections of the mesh, counted by both the caller and the callee",
         "To find plaintext: any `transport` other than `Tls` and `NoBackend`";

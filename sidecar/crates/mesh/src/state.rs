@@ -58,11 +58,11 @@ pub struct MeshState {
 
 /// An HTTP or TCP listener of the configuration. It serves the tunnels to its port.
 #[derive(Clone)]
-pub(crate) struct WrittenListener {
-    pub(crate) endpoint: ListenerEndpoint,
-    pub(crate) feeder: ConnectionFeeder,
-    pub(crate) is_http: bool,
-    pub(crate) has_tls: bool,
+pub struct WrittenListener {
+    pub endpoint: ListenerEndpoint,
+    pub feeder: ConnectionFeeder,
+    pub is_http: bool,
+    pub has_tls: bool,
 }
 
 impl MeshOptions {
@@ -97,16 +97,16 @@ impl MeshState {
         (Arc::new(state), requests)
     }
 
-    pub(crate) fn tunnel_client(&self) -> &Arc<TunnelClient> {
+    pub fn tunnel_client(&self) -> &Arc<TunnelClient> {
         &self.client
     }
 
-    pub(crate) fn set_written_listeners(&self, listeners: Vec<WrittenListener>) {
+    pub fn set_written_listeners(&self, listeners: Vec<WrittenListener>) {
         *self.written_listeners.write() = listeners;
     }
 
     /// Returns the recent traffic, for the admin server.
-    pub(crate) fn report(&self) -> MeshReport {
+    pub fn report(&self) -> MeshReport {
         let (period, edges) = self.edges.recent();
         MeshReport {
             mode: self.access.read().mode,
@@ -119,7 +119,7 @@ impl MeshState {
     }
 
     /// Returns a message for each part of the mesh that is degraded.
-    pub(crate) fn problems(&self) -> Vec<String> {
+    pub fn problems(&self) -> Vec<String> {
         match &*self.directory.borrow() {
             Some(directory) => {
                 let mut problems = directory.problems();
@@ -138,7 +138,7 @@ impl MeshState {
     }
 
     /// Returns `true` if the pod rejects plaintext calls or sends none.
-    pub(crate) fn is_strict(&self) -> bool {
+    pub fn is_strict(&self) -> bool {
         self.options.capture == MeshCapture::Filtered || self.access.read().mode == MeshMode::Strict
     }
 
@@ -160,7 +160,7 @@ impl MeshState {
         self.directory.send_replace(Some(directory));
     }
 
-    pub(crate) async fn wait_until_configured(&self) {
+    pub async fn wait_until_configured(&self) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.directory.subscribe().wait_for(Option::is_some).await;
     }

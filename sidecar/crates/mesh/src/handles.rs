@@ -30,7 +30,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Identifies a listener of the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum ListenerKey {
+pub enum ListenerKey {
     Http(ServicePort),
     Tcp(ServicePort),
     /// Serves the HTTP tunnels to this address of the application.
@@ -38,31 +38,31 @@ pub(crate) enum ListenerKey {
 }
 
 /// Asks the control loop to open a listener. The reply is `None` if it cannot be opened.
-pub(crate) struct ListenerRequest {
-    pub(crate) key: ListenerKey,
-    pub(crate) reply: oneshot::Sender<Option<Arc<ListenerHandle>>>,
+pub struct ListenerRequest {
+    pub key: ListenerKey,
+    pub reply: oneshot::Sender<Option<Arc<ListenerHandle>>>,
 }
 
 /// A worker's handle to an open listener.
-pub(crate) struct ListenerHandle {
+pub struct ListenerHandle {
     feeder: ConnectionFeeder,
     synced: watch::Receiver<bool>,
     was_used: AtomicBool,
 }
 
 /// The handles of the open listeners.
-pub(crate) struct ListenerHandles {
+pub struct ListenerHandles {
     open: RwLock<HashMap<ListenerKey, Arc<ListenerHandle>>>,
     requests: mpsc::Sender<ListenerRequest>,
 }
 
 impl ListenerHandle {
-    pub(crate) fn new(feeder: ConnectionFeeder, synced: watch::Receiver<bool>) -> Arc<Self> {
+    pub fn new(feeder: ConnectionFeeder, synced: watch::Receiver<bool>) -> Arc<Self> {
         Arc::new(Self { feeder, synced, was_used: AtomicBool::new(true) })
     }
 
     /// Returns `true` if a connection has asked for the listener since the last call.
-    pub(crate) fn take_was_used(&self) -> bool {
+    pub fn take_was_used(&self) -> bool {
         self.was_used.swap(false, Ordering::Relaxed)
     }
 }
@@ -73,11 +73,11 @@ impl ListenerHandles {
         (Self { open: RwLock::default(), requests }, receiver)
     }
 
-    pub(crate) fn insert(&self, key: ListenerKey, handle: Arc<ListenerHandle>) {
+    pub fn insert(&self, key: ListenerKey, handle: Arc<ListenerHandle>) {
         self.open.write().insert(key, handle);
     }
 
-    pub(crate) fn remove(&self, key: &ListenerKey) {
+    pub fn remove(&self, key: &ListenerKey) {
         self.open.write().remove(key);
     }
 

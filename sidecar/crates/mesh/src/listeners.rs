@@ -21,14 +21,14 @@ use super::{directory::Directory, handles::ListenerKey};
 /// Covers the TLS handshake and the other sidecar's connection to its application.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Replaces the timeouts that a direct connection does not have. TCP keepalive detects dead peers.
-pub(crate) const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+pub const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A listener of the mesh, as the current directory defines it.
-pub(crate) struct ListenerSpec {
+pub struct ListenerSpec {
     key: ListenerKey,
-    pub(crate) config: ValidatedListener,
+    pub config: ValidatedListener,
     /// Counts the requests that an outbound HTTP listener sends to no backend.
-    pub(crate) unsent_edge: Option<Arc<EdgeCounters>>,
+    pub unsent_edge: Option<Arc<EdgeCounters>>,
 }
 
 impl ListenerSpec {
@@ -62,11 +62,7 @@ impl ListenerSpec {
     }
 
     /// Returns the backends of one of the listener's sites. The application is reached without a tunnel.
-    pub(crate) fn subscribe(
-        &self,
-        discovery: &mut Discovery,
-        sources: &[WeightedSource],
-    ) -> BackendSetReceiver {
+    pub fn subscribe(&self, discovery: &mut Discovery, sources: &[WeightedSource]) -> BackendSetReceiver {
         match &self.key {
             ListenerKey::Http(target) | ListenerKey::Tcp(target) => {
                 discovery.subscribe_for_mesh(&target.service, sources)

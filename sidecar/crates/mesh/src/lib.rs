@@ -11,6 +11,7 @@ mod inbound;
 mod listeners;
 mod metrics;
 mod outbound;
+mod probes;
 mod state;
 mod worker;
 
@@ -34,20 +35,20 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-pub use self::state::{MeshOptions, MeshState};
 use self::{access::AccessUpdater, directory::Directory};
-pub(crate) use self::{
+pub use self::{
     handles::{ListenerHandle, ListenerHandles, ListenerKey, ListenerRequest},
     listeners::{ListenerSpec, NO_TIMEOUT},
     metrics::DESCRIPTORS,
-    state::WrittenListener,
+    probes::{AppProbe, AppProbes},
+    state::{MeshOptions, MeshState, WrittenListener},
 };
 
 /// How often open tunnels are checked against the trusted CAs.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The runtime's handle to the mesh. Dropping it closes all of the mesh's connections.
-pub(crate) struct Mesh {
+pub struct Mesh {
     state: Arc<MeshState>,
     tunnel_socket: ListenSocket,
     outbound_queue: ListenSocket,
@@ -59,7 +60,7 @@ pub(crate) struct Mesh {
 
 impl Mesh {
     /// Binds the mesh's ports. Their connections wait until [`Self::apply`] has provided the directory.
-    pub(crate) fn start(
+    pub fn start(
         options: MeshOptions,
         identity: &WorkloadIdentity,
         workers: &Workers,
@@ -86,17 +87,17 @@ impl Mesh {
         })
     }
 
-    pub(crate) fn state(&self) -> &Arc<MeshState> {
+    pub fn state(&self) -> &Arc<MeshState> {
         &self.state
     }
 
     /// Returns the queue for connections to the captured ports of the mesh's Services.
-    pub(crate) fn outbound_feeder(&self) -> ConnectionFeeder {
+    pub fn outbound_feeder(&self) -> ConnectionFeeder {
         self.outbound_queue.feeder()
     }
 
     /// Enforces the mode and the access rules of each update before `updates` yields it, even while draining.
-    pub(crate) fn follow_access_rules(
+    pub fn follow_access_rules(
         &mut self,
         updates: &mut mpsc::Receiver<ConfigUpdate>,
         state_dir: Arc<StateDir>,
@@ -110,7 +111,7 @@ impl Mesh {
 
     /// Applies a new directory. Without `config`, the pod's traffic is passed through and its tunnel stays
     /// open, because other sidecars never downgrade a pod.
-    pub(crate) fn apply(&self, config: Option<&config::Mesh>, discovery: &Discovery) {
+    pub fn apply(&self, config: Option<&config::Mesh>, discovery: &Discovery) {
         // The operator keeps the mesh while such a pod exists, so this configuration is out of date.
         if config.is_none() && self.state.options.capture == MeshCapture::Filtered {
             return;
@@ -122,21 +123,21 @@ impl Mesh {
     }
 
     /// Waits until a connection needs a listener that is not open.
-    pub(crate) async fn next_request(&self) -> Option<ListenerRequest> {
+    pub async fn next_request(&self) -> Option<ListenerRequest> {
         self.requests.lock().await.recv().await
     }
 
     /// Returns `None` if the listener's Service port is not in the directory.
-    pub(crate) fn listener_spec(&self, key: &ListenerKey) -> Option<ListenerSpec> {
+    pub fn listener_spec(&self, key: &ListenerKey) -> Option<ListenerSpec> {
         ListenerSpec::new(key, &self.state.directory(), &self.state.edges)
     }
 
-    pub(crate) fn handles(&self) -> &ListenerHandles {
+    pub fn handles(&self) -> &ListenerHandles {
         &self.state.handles
     }
 
     /// Stops accepting and lets open connections finish for at most `timeout`.
-    pub(crate) async fn drain(self, timeout: Duration) {
+    pub async fn drain(self, timeout: Duration) {
         drop(self.requests);
         let connections = || self.state.connection_count();
         tokio::join!(

@@ -47,10 +47,10 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The probes that the webhook declared for this pod.
 #[derive(Default)]
-pub(super) struct AppProbes(Vec<AppProbe>);
+pub struct AppProbes(Vec<AppProbe>);
 
 /// One probe or hook of the application.
-pub(super) struct AppProbe {
+pub struct AppProbe {
     path: String,
     address: SocketAddr,
     /// `None` for a lifecycle hook.
@@ -60,7 +60,7 @@ pub(super) struct AppProbe {
 }
 
 impl AppProbes {
-    pub(super) fn from_env() -> Self {
+    pub fn from_env() -> Self {
         let Ok(text) = env::var(PROBES_ENV_VAR) else { return Self::default() };
         Self::parse(&text).unwrap_or_else(|error| {
             tracing::error!(%error, "invalid {PROBES_ENV_VAR}; the application's probes will fail until the pod is injected again");
@@ -83,7 +83,7 @@ impl AppProbes {
         Ok(Self(probes.into_iter().map(convert).collect::<Result<_, _>>()?))
     }
 
-    pub(super) fn find<B>(&self, request: &Request<B>) -> Option<&AppProbe> {
+    pub fn find<B>(&self, request: &Request<B>) -> Option<&AppProbe> {
         self.0.iter().find(|probe| request.method() == Method::GET && probe.path == request.uri().path())
     }
 }
@@ -91,7 +91,7 @@ impl AppProbes {
 impl AppProbe {
     /// Runs the probe and returns the response. A hook that cannot reach the application returns an error, which
     /// closes the connection, because the kubelet accepts every response to a hook.
-    pub(super) async fn respond(&self, headers: &HeaderMap) -> io::Result<(StatusCode, String)> {
+    pub async fn respond(&self, headers: &HeaderMap) -> io::Result<(StatusCode, String)> {
         let limit = self.timeout.unwrap_or(HOOK_TIMEOUT);
         let outcome = time::timeout(limit, self.run(headers, limit)).await;
         match outcome.unwrap_or_else(|_| Err(format!("no response within {} s", limit.as_secs()).into())) {

@@ -42,7 +42,7 @@ pub(super) struct Directory {
 
 /// A port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct ServicePort {
+pub struct ServicePort {
     /// `NAMESPACE/NAME`.
     pub(super) service: Arc<str>,
     pub(super) port: u16,
