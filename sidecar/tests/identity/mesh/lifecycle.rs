@@ -16,6 +16,12 @@ fn wait_for_startup_reason(sidecar: &Sidecar, reason: &str) {
     });
 }
 
+fn start_termination(sidecar: &Sidecar) {
+    let state = sidecar.config_path().with_file_name("");
+    let mut leave = Command::new(env!("CARGO_BIN_EXE_sidecar"));
+    assert!(leave.args(["leave", "--state-dir"]).arg(state).status().unwrap().success());
+}
+
 #[test]
 fn only_strict_pod_keeps_waiting_for_identity() {
     let mesh = TestMesh::new();
@@ -60,9 +66,7 @@ fn terminating_pod_asks_clients_to_disconnect() {
     let mut stream = connect(service.address);
     assert_eq!(post(&mut stream), (200, WEB_ID.to_owned()));
 
-    let state = server.config_path().with_file_name("");
-    let mut leave = Command::new(env!("CARGO_BIN_EXE_sidecar"));
-    assert!(leave.args(["leave", "--state-dir"]).arg(state).status().unwrap().success());
+    start_termination(&server);
     retry("the response closes the connection", || {
         stream.get_mut().write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
         let head = read_head(&mut stream).unwrap().to_ascii_lowercase();
@@ -78,4 +82,64 @@ fn killed_sidecar_resets_stream() {
     assert_eq!(read_line(&mut stream).unwrap(), "hello\n");
     server.signal("KILL");
     assert_eq!(read_line(&mut stream).unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
+/// Replaces a sidecar's configuration, and waits until it is active.
+fn reload(sidecar: &Sidecar, config: &Value) {
+    let text = config.to_string();
+    sidecar.write_config(&text);
+    let hash = crds::admin::format_fingerprint(crds::admin::config_fingerprint(text.as_bytes()));
+    retry("the configuration is active", || {
+        let status: Value = serde_json::from_str(&get(sidecar.admin_address, "/status")?.1).unwrap();
+        (status["hash"] == json!(hash)).then_some(())
+    });
+}
+
+#[test]
+fn tcp_connection_outlives_its_service() {
+    let (address, [client, _server]) = TestMesh::start_pair(start_server(pod_ip(1), serve_greeting));
+    let mut stream = connect(address);
+    assert_eq!(read_line(&mut stream).unwrap(), "hello\n");
+    reload(&client, &mesh_config(&strict(), &[]));
+    // Twice the drain timeout, after which a removed listener of the configuration closes its connections.
+    thread::sleep(Duration::from_secs(2));
+    stream.get_mut().write_all(b"again\n").unwrap();
+    assert_eq!(read_line(&mut stream).unwrap(), "again\n");
+}
+
+#[test]
+fn outbound_connection_survives_reload_and_termination() {
+    let mesh = TestMesh::new();
+    let cart = TestService::new("cart", &[start_server(pod_ip(1), serve_client_id)]);
+    let _server = mesh.start_pod("shop/cart", pod_ip(1), &mesh_config(&strict(), &[]), &[]);
+    let client = mesh.start_client(&strict(), &[&cart]);
+    let mut stream = connect(cart.address);
+    assert_eq!(post(&mut stream).0, 200);
+
+    let other = TestService::new("other", &[(pod_ip(2), free_port()).into()]);
+    reload(&client, &mesh_config(&strict(), &[&cart, &other]));
+    start_termination(&client);
+    retry("the sidecar knows that the pod is terminating", || client.log().find("pod is terminating"));
+    for _ in 0..3 {
+        assert_eq!(post(&mut stream), (200, WEB_ID.to_owned()));
+    }
+}
+
+#[test]
+fn mesh_listener_is_absent_from_readiness_and_backends() {
+    let mesh = TestMesh::new();
+    let dead = TestService::new("dead", &[(pod_ip(1), free_port()).into()]);
+    let client = mesh.start_client(&strict(), &[&dead]);
+    assert!(post(&mut connect(dead.address)).0 >= 500);
+
+    let store = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let backends = json!([{"addresses": [start_server(pod_ip(2), serve_greeting)]}]);
+    let mut config = mesh_config(&strict(), &[&dead]);
+    config["kv"] = json!({"port": store.port()});
+    config["tcp"] = json!([{"name": "db", "port": free_port(), "backends": backends}]);
+    reload(&client, &config);
+    assert_eq!(get(client.admin_address, "/ready").unwrap().0, 200);
+    let body: Value = serde_json::from_str(&get(store, "/backends").unwrap().1).unwrap();
+    let names: Vec<_> = body["listeners"].as_array().unwrap().iter().map(|entry| &entry["name"]).collect();
+    assert_eq!(names, ["db"]);
 }
