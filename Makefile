@@ -174,7 +174,7 @@ test-cert-manager: test-images ## Test the operator with certificates from cert-
 	TESTS=cert_manager e2e/run
 
 .PHONY: test-mesh
-test-mesh: test-images ## Switch the mesh on and off under load, mesh podinfo, and measure idle sidecars and pod startup (not in `test-all`; builds podinfo once)
+test-mesh: test-images ## Mesh podinfo, and measure idle sidecars and pod startup (not in `test-all`; builds podinfo once)
 	e2e/podinfo/build >/dev/null
 	TESTS=mesh e2e/run --nocapture
 

@@ -1,9 +1,8 @@
-//! Mesh scenarios that take too long for every run: migration under load, a third party's application, the
-//! cost of a large namespace, and the delay of a pod's start.
+//! Mesh scenarios that take too long for every run: a third party's application, the cost of a large namespace,
+//! and the delay of a pod's start.
 
 #![allow(clippy::print_stdout, reason = "these tests print their figures")]
 
 mod footprint;
 mod podinfo;
 mod startup;
-mod switching;

@@ -11,6 +11,7 @@ mod examples;
 mod key_value;
 mod mesh;
 mod mesh_strict;
+mod mesh_switching;
 mod mesh_teams;
 mod names;
 mod platform;

@@ -141,10 +141,6 @@ async fn stop_client(ns: &Namespace, client: LoadGenerator<'_>) -> Result<()> {
         report.requests,
         client.pod
     );
-    println!(
-        "{}/{}: {} calls in {} ms, none failed",
-        ns.name, client.pod, report.requests, report.elapsed_ms
-    );
     delete_pod(ns, &client.pod).await
 }
 
