@@ -24,8 +24,14 @@ FIRST_TIER := lint build-tests test-local+test-api,test-chart,test-link
 SERVERS := build-server-tests test-faults,test-s3,test-protocols+test-privileged,test-unsafe,test-databases,test-transparency,test-chart-go,test-chart-monitoring
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/$(shell rustc -vV | sed -n 's/^host: //p')/debug
 
-LOCAL_TESTS := --lib --bin=operator $(addprefix --test=,cache files http http2 identity kv l4 process re2 snapshot)
-API_TESTS := $(addprefix --test=,apiserver chart policy_api)
+# `test-local` runs every test binary except these, which need more than loopback and have their own targets.
+API_SUITES := operator/tests/apiserver e2e/tests/chart crds/tests/policy_api
+OTHER_SUITES := sidecar/tests/faults sidecar/crates/s3-cache/tests/s3 $(addprefix e2e/tests/,brokers canary cert_manager \
+	databases disruptions ipv6_only mesh multi_node protocols s3 scenarios spark uninstall versions)
+TEST_DIRS := $(wildcard */tests e2e/testkit/tests sidecar/crates/*/tests)
+SUITES := $(patsubst %/main,%,$(basename $(wildcard $(TEST_DIRS:=/*.rs) $(TEST_DIRS:=/*/main.rs))))
+LOCAL_TESTS := --lib --bins $(addprefix --test=,$(notdir $(filter-out $(API_SUITES) $(OTHER_SUITES),$(SUITES))))
+API_TESTS := $(addprefix --test=,$(notdir $(API_SUITES)))
 # The other scenarios need both IP families or a database image, or do not depend on the IP family.
 IPV6_SCENARIOS := $(patsubst %,--skip=%::,configuration databases dual_stack platform references routes webhooks)
 # Many tests wait on sockets and timers, so use more test threads than there are cores. The runner unlocks libtest's
