@@ -1,4 +1,4 @@
-# Development tasks. Run `make` to list them.
+# Development tasks. `make` lists the common ones, and `make help-all` lists all.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -7,16 +7,26 @@ SHELL := /bin/bash
 CARGO := cargo --locked
 export CARGO_TERM_PROGRESS_WHEN ?= never
 
+# $(call describe,HEADING,PATTERN) prints the targets that match the pattern, with their descriptions.
+describe = @awk -F ':.*\#\# ' 'BEGIN {print "$(1)"} /^($(2)):.*\#\# / {printf "  %-22s %s\n", $$1, $$2} END {print ""}' Makefile
+
 .PHONY: help
-help: ## List these targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' Makefile
+help:
+	$(call describe,Try it,try|demo|cluster-up|cluster-down)
+	$(call describe,Build,build|generate|image)
+	$(call describe,Test,test|test-all|test-unit|lint)
+	$(call describe,More,help-all)
+
+.PHONY: help-all
+help-all: ## List all targets, including single test suites, benchmarks and releases
+	$(call describe,All targets,[a-z0-9-]+)
 
 .PHONY: try
 try: ## Build the sidecar, run it in front of three backends and kill one under load (no root, no cluster)
 	@e2e/try
 
 .PHONY: demo
-demo: ## Start a cluster, install the operator and mesh an application
+demo: ## Start a cluster, install the operator, and show all four parts and the mesh
 	@e2e/demo
 
 # Each argument of hack/test is a stage. Within a stage, the lists between `+` run in parallel.
