@@ -266,7 +266,7 @@ async fn collector_failing_once(status: &'static str) -> MockBackend {
     MockBackend::start(move |mut conn| {
         let export_count = Arc::clone(&export_count);
         async move {
-            conn.read_request().await;
+            let Some(_) = conn.read_request().await else { return };
             let is_first = export_count.fetch_add(1, Ordering::Relaxed) == 0;
             let status = if is_first { status } else { "200 OK" };
             conn.send(format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n")).await;
