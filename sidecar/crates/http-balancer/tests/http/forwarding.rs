@@ -82,19 +82,20 @@ async fn preserves_chunked_encoding_and_trailers() {
     .await;
     let sidecar = TestSidecar::start(&[backend.address]).await;
     let mut client = sidecar.client().await;
-    for _ in 0..3 {
+    for index in 0..3 {
         client
-            .send(
+            .send(format!(
                 "POST / HTTP/1.1\r\nHost: a\r\nTE: trailers\r\nConnection: TE\r\nTransfer-Encoding: chunked\r\n\
-                 Trailer: x-md5\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\nx-md5: 9\r\n\r\n",
-            )
+                 Trailer: x-md5\r\n\r\n2\r\nhe\r\n4\r\nllo{index}\r\n0\r\nx-md5: {index}\r\n\r\n",
+            ))
             .await;
         let response = client.receive().await.unwrap();
         assert!(response.chunked);
         assert_eq!((response.text().as_str(), response.trailers), ("abc", vec!["x-sum: 7".to_owned()]));
-        let request = &backend.requests()[0];
+        let request = &backend.requests()[index];
         assert!(request.chunked);
-        assert_eq!((request.text().as_str(), &request.trailers), ("hello", &vec!["x-md5: 9".to_owned()]));
+        assert_eq!(request.text(), format!("hello{index}"));
+        assert_eq!(request.trailers, [format!("x-md5: {index}")]);
     }
     assert_eq!(backend.connections(), 1);
 }
