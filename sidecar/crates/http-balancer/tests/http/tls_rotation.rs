@@ -12,14 +12,24 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::support::{
     MockBackend, RawClient, TestSidecar, TestSite,
     tls::{SecretVolume, TestCa, TlsTerminator, TlsTestClient, expired, server_config},
-    wait_until,
+    wait_until, with_step_timeout,
 };
 
 #[tokio::test]
 async fn tls_rotation_under_load_drops_no_requests() {
     let old_ca = TestCa::new();
     let new_ca = TestCa::new();
-    let plain = MockBackend::named("one").await;
+    // The backend closes each connection after three requests, because only new ones verify its certificate.
+    let plain = MockBackend::start(|mut conn| async move {
+        for connection in ["keep-alive", "keep-alive", "close"] {
+            if conn.read_request().await.is_none() {
+                return;
+            }
+            conn.send(format!("HTTP/1.1 200 OK\r\nConnection: {connection}\r\nContent-Length: 0\r\n\r\n"))
+                .await;
+        }
+    })
+    .await;
     let client_ca = TestCa::new();
     let backend =
         TlsTerminator::start(server_config(&old_ca.issue(&["127.0.0.1"]), None), plain.address).await;
@@ -37,12 +47,12 @@ async fn tls_rotation_under_load_drops_no_requests() {
     sidecar.wait_ready().await;
 
     let stop = Arc::new(AtomicBool::new(false));
-    let served = Arc::new(AtomicUsize::new(0));
+    let served = Arc::<[AtomicUsize; 3]>::default();
     let address = sidecar.address();
     // The clients trust both CAs. One keeps its connection open, and the others reconnect for every request.
     let ca_pems = [old_ca.pem.clone(), new_ca.pem.clone()];
     let mut load = Vec::new();
-    for keep_alive in [true, false, false] {
+    for (index, keep_alive) in [true, false, false].into_iter().enumerate() {
         let stop = Arc::clone(&stop);
         let served = Arc::clone(&served);
         let ca_pems = ca_pems.clone();
@@ -55,30 +65,32 @@ async fn tls_rotation_under_load_drops_no_requests() {
                 };
                 let response = client.get("/").await;
                 assert_eq!(response.status(), 200, "{}", response.text());
-                served.fetch_add(1, Ordering::Relaxed);
+                served[index].fetch_add(1, Ordering::Relaxed);
                 idle_client = Some(client).filter(|_| keep_alive);
             }
         }));
     }
-    let wait_for_requests = |count: usize| {
-        let target = served.load(Ordering::Relaxed) + count;
-        let served = Arc::clone(&served);
-        async move { wait_until("requests", || served.load(Ordering::Relaxed) >= target).await }
+    let wait_for_requests = async || {
+        let connections = plain.connections();
+        for (count, before) in served.each_ref().map(|count| (count, count.load(Ordering::Relaxed))) {
+            wait_until("requests from each client", || count.load(Ordering::Relaxed) >= before + 17).await;
+        }
+        assert!(plain.connections() > connections, "the sidecar must have connected to the backend again");
     };
-    wait_for_requests(50).await;
+    wait_for_requests().await;
     // The usual CA rotation: trust both CAs, switch to certificates from the new one, then trust only the new
     // one.
     let bundle = format!("{}{}", old_ca.pem, new_ca.pem);
     upstream_volume.replace(&[("ca.crt", &bundle)]);
     store.refresh();
-    wait_for_requests(50).await;
+    wait_for_requests().await;
     backend.set_config(server_config(&new_ca.issue(&["127.0.0.1"]), None));
     listener_volume.rotate(&new_ca.issue(&["app.test"]), &client_ca);
     store.refresh();
-    wait_for_requests(50).await;
+    wait_for_requests().await;
     upstream_volume.replace(&[("ca.crt", &new_ca.pem)]);
     store.refresh();
-    wait_for_requests(50).await;
+    wait_for_requests().await;
     stop.store(true, Ordering::Relaxed);
     for task in load {
         task.await.unwrap();
@@ -87,6 +99,18 @@ async fn tls_rotation_under_load_drops_no_requests() {
         TlsTestClient::trusting(&old_ca.pem).connect(address, "app.test").await.is_err(),
         "the old certificate must no longer be served"
     );
+    backend.set_config(server_config(&old_ca.issue(&["127.0.0.1"]), None));
+    let mut client = connect_with_any_ca(&ca_pems, address).await;
+    let rejection = with_step_timeout("the old CA to be distrusted", async {
+        loop {
+            let response = client.get("/").await;
+            if response.status() != 200 {
+                break response.text();
+            }
+        }
+    })
+    .await;
+    assert!(rejection.contains("certificate"), "{rejection}");
 }
 
 async fn connect_with_any_ca(ca_pems: &[String], address: std::net::SocketAddr) -> RawClient {
