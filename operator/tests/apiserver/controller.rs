@@ -223,11 +223,14 @@ async fn reconcile_leaves_unowned_object_untouched() -> anyhow::Result<()> {
     let unowned: ConfigMap =
         serde_json::from_value(json!({"metadata": {"name": "sidecar-data"}, "data": {"theirs": "kept"}}))?;
     create(&client, &ns, &unowned).await?;
+    let config_maps = Api::<ConfigMap>::namespaced(client.clone(), &ns);
+    let before = config_maps.get("sidecar-data").await?;
     create(&client, &ns, &policy("data", "[{addresses: ['10.0.0.1:80']}]")?).await?;
     let condition = wait_for_condition(&client, &ns, "data", "Ready", ("False", "NameTaken")).await?;
     assert!(condition.message.contains(&format!("ConfigMap {ns}/sidecar-data")), "{condition:?}");
-    let config_map = Api::<ConfigMap>::namespaced(client.clone(), &ns).get("sidecar-data").await?;
-    assert_eq!(config_yaml(&config_map), "");
+    let after = config_maps.get("sidecar-data").await?;
+    assert_eq!(after.data, unowned.data);
+    assert_eq!(after.metadata, before.metadata);
 
     delete::<ConfigMap>(&client, &ns, "sidecar-data").await?;
     wait_for_condition(&client, &ns, "data", "Ready", ("True", "Applied")).await?;
