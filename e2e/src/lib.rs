@@ -7,6 +7,7 @@
 
 mod cluster;
 mod diagnosis;
+pub mod examples;
 pub mod heartbeats;
 pub mod mesh;
 mod namespace;

@@ -1,10 +1,10 @@
 //! Checks that the examples in deploy/ behave as their header comments describe.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use crds::{names::ADMIN_PORT, policy::conditions};
-use e2e::{LoadGenerator, Namespace, with_namespace};
+use e2e::{LoadGenerator, Namespace, examples, with_namespace};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use rcgen::{CertificateParams, KeyPair};
@@ -166,6 +166,27 @@ async fn authorizes_only_listed_service_accounts() -> Result<()> {
             "another ServiceAccount should be rejected: {}",
             response.stdout
         );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn all_in_one_commands_work() -> Result<()> {
+    with_namespace("all-in-one", async |ns| {
+        examples::load_demo_image(&ns.cluster).await?;
+        let commands = examples::header_commands("all-in-one.yaml")?
+            .replace("kubectl create namespace all-in-one", "")
+            .replace("-n all-in-one", &format!("-n {}", ns.name));
+        let stdout = ns.cluster.shell_with_plugin(&commands).await?.require_success()?.stdout;
+        let backends: BTreeSet<&str> = stdout.lines().filter(|line| line.starts_with("backend-")).collect();
+        ensure!(backends.len() > 1, "one connection should reach several backends: {stdout}");
+        ensure!(stdout.contains("fwd-status=304"), "no read came from the cache: {stdout}");
+        ensure!(stdout.lines().any(|line| line == "primary"), "the primary did not respond: {stdout}");
+        ensure!(stdout.lines().any(|line| line == "hello"), "the key was not replicated: {stdout}");
+        let is_encrypted =
+            |line: &str| ["/app ", "deploy/db ", "mTLS"].iter().all(|cell| line.contains(cell));
+        ensure!(stdout.lines().any(is_encrypted), "`edges` shows no call over mutual TLS: {stdout}");
         Ok(())
     })
     .await
