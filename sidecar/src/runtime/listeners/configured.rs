@@ -31,15 +31,8 @@ pub(crate) struct ConfiguredListeners {
     health_checks: HealthChecks,
 }
 
-/// The desired state of a listener.
-#[derive(Clone)]
-struct DesiredListener {
-    config: ValidatedListener,
-    prepared: PreparedListener,
-}
-
 struct RunningListener {
-    desired: DesiredListener,
+    desired: PreparedListener,
     listener: Box<dyn Listener>,
 }
 
@@ -78,7 +71,7 @@ impl ConfiguredListeners {
 
     async fn reconcile(
         &mut self,
-        desired: &[DesiredListener],
+        desired: &[PreparedListener],
         drain_timeout: Duration,
         host: &mut ListenerHost,
         failures: &mut Vec<RejectedListener>,
@@ -92,14 +85,14 @@ impl ConfiguredListeners {
             let takes_over =
                 |open: &RunningListener| desired[*new].config.can_open_before_closing(open.config());
             if running.iter().flatten().any(takes_over) {
-                desired[*new].prepared.wait_for_discovery(REPLACEMENT_DISCOVERY_TIMEOUT).await;
+                desired[*new].wait_for_discovery(REPLACEMENT_DISCOVERY_TIMEOUT).await;
             }
         }
         let closing = close.iter().filter_map(|old| running[*old].as_ref());
         let handover = HandoverGuard::new(closing.map(|open| open.config().into()));
         let mut failed = Vec::new();
         for new in open {
-            match host.open(&desired[new].prepared, Binding::Bound) {
+            match host.open(&desired[new], Binding::Bound) {
                 Ok(listener) => {
                     self.running.push(RunningListener { desired: desired[new].clone(), listener })
                 }
@@ -110,7 +103,7 @@ impl ConfiguredListeners {
         for (old, new) in keep.into_iter().chain(update) {
             let Some(RunningListener { desired: previous, listener }) = running[old].take() else { continue };
             if previous.config != desired[new].config {
-                listener.update(&desired[new].prepared);
+                listener.update(&desired[new]);
                 tracing::info!(listener = previous.config.name(), "listener updated");
             }
             self.running.push(RunningListener { desired: desired[new].clone(), listener });
@@ -174,7 +167,7 @@ impl ConfiguredListeners {
         let listener = |open: &RunningListener| kv::ListenerBackends {
             name: open.name().to_owned(),
             backend_lists: open.listener.backend_lists(),
-            backend_sets: open.desired.prepared.backend_sets.clone(),
+            backend_sets: open.desired.backend_sets.clone(),
         };
         listeners.map(listener).collect()
     }
@@ -217,11 +210,11 @@ impl ConfiguredListeners {
         config: &RuntimeConfig,
         host: &mut ListenerHost,
         failures: &mut Vec<RejectedListener>,
-    ) -> Vec<DesiredListener> {
+    ) -> Vec<PreparedListener> {
         let sets = self.running.iter().map(|open| {
             let endpoint = ListenerEndpoint::from(open.config());
             let sources = open.config().backend_sources().into_iter();
-            let sets = sources.zip(&open.desired.prepared.backend_sets);
+            let sets = sources.zip(&open.desired.backend_sets);
             sets.map(move |(sources, backends)| (endpoint.clone(), sources, backends))
         });
         let existing: Vec<(ListenerEndpoint, &[WeightedSource], &BackendSetReceiver)> =
@@ -251,19 +244,19 @@ impl ConfiguredListeners {
             let previous = previous.map(|open| &open.desired);
             let prepared = match (config.blocked_reason(listener.name()), previous) {
                 (Some(problem), _) => Err(problem.to_string()),
-                (None, Some(same)) if same.config == *listener => Ok(same.prepared.clone()),
+                (None, Some(same)) if same.config == *listener => Ok(same.clone()),
                 (None, _) => {
-                    let prepared = builder.prepare(listener, previous.map(|previous| &previous.prepared));
+                    let prepared = builder.prepare(listener, previous);
                     prepared.map_err(|problems| describe_first_problem(listener.name(), &problems))
                 }
             };
             match prepared {
-                Ok(prepared) => desired.push(DesiredListener { config: listener.clone(), prepared }),
+                Ok(prepared) => desired.push(prepared),
                 Err(reason) => failed.push((listener.name(), previous, reason)),
             }
         }
         for (name, previous, reason) in failed {
-            let is_address_free = |previous: &&DesiredListener| {
+            let is_address_free = |previous: &&PreparedListener| {
                 !desired.iter().any(|other| other.config.conflicts_with(&previous.config))
             };
             let previous = previous.filter(is_address_free).cloned();

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use sidecar_core::{balance::HealthChecks, config::ValidatedListener};
+use sidecar_core::balance::HealthChecks;
 use sidecar_mesh::{ListenerHandle, ListenerKey, ListenerSpec, Mesh, NO_TIMEOUT};
 use sidecar_net::limits::LogThrottle;
 use tokio::time::Instant;
@@ -25,7 +25,6 @@ pub(super) struct OnDemandListeners {
 }
 
 struct OpenListener {
-    config: ValidatedListener,
     prepared: PreparedListener,
     listener: Box<dyn Listener>,
     handle: Arc<ListenerHandle>,
@@ -54,8 +53,7 @@ impl OnDemandListeners {
         let listener = host.open(&prepared, Binding::Unbound).ok()?;
         let handle = ListenerHandle::new(listener.feeder()?, listener.synced());
         mesh.handles().insert(key.clone(), Arc::clone(&handle));
-        let open = OpenListener { config: spec.config, prepared, listener, handle: Arc::clone(&handle) };
-        self.open.insert(key, open);
+        self.open.insert(key, OpenListener { prepared, listener, handle: Arc::clone(&handle) });
         Some(handle)
     }
 
@@ -63,11 +61,11 @@ impl OnDemandListeners {
     pub(super) fn apply(&mut self, mesh: &Mesh, host: &mut ListenerHost) {
         let removed = self.open.extract_if(|key, open| {
             let Some(spec) = mesh.listener_spec(key) else { return true };
-            if spec.config != open.config
+            if spec.config != open.prepared.config
                 && let Some(prepared) = prepare(&spec, Some(&open.prepared), host)
             {
                 open.listener.update(&prepared);
-                (open.config, open.prepared) = (spec.config, prepared);
+                open.prepared = prepared;
             }
             false
         });

@@ -28,6 +28,7 @@ use tokio::time::timeout;
 /// Everything needed to open a listener.
 #[derive(Clone)]
 pub(crate) struct PreparedListener {
+    pub(super) config: ValidatedListener,
     pub(super) parts: ListenerParts,
     /// The backend sets, in the order of [`ValidatedListener::sources`].
     pub(super) backend_sets: Vec<BackendSetReceiver>,
@@ -99,7 +100,7 @@ impl ListenerBuilder<'_> {
         };
         let backends = std::mem::take(&mut self.backend_sets);
         match parts.filter(|_| problems.is_empty()) {
-            Some(parts) => Ok(PreparedListener { parts, backend_sets: backends }),
+            Some(parts) => Ok(PreparedListener { config: listener.clone(), parts, backend_sets: backends }),
             None => Err(problems),
         }
     }
