@@ -304,10 +304,6 @@ bench-kv: ## Benchmark the key-value store: compared with Valkey and Redis, in r
 bench-cache: ## Benchmark the S3 cache on disk and in a bucket, next to nginx and direct access
 	e2e/bench/run cache
 
-.PHONY: link-order
-link-order: ## Record which functions a typical sidecar runs, so that release builds use less memory
-	e2e/bench/link-order
-
 .PHONY: cluster-up
 cluster-up: ## Start a real cluster: the one in KUBECONFIG, a kind cluster, or a single node on this machine
 	e2e/cluster/up
