@@ -12,10 +12,10 @@ measure_memory() {
     for program in "${MEMORY_PROXIES[@]}"; do
       start_proxy "$program"
       sleep 2
-      sample "memory idle" "$program" "$round" "$(rss_mib "$program")"
+      sample_memory "memory idle" "$program" "$round"
       open_connections idle "$program"
       sleep 1
-      sample "memory connections" "$program" "$round" "$(rss_mib "$program")"
+      sample_memory "memory connections" "$program" "$round"
       finish_connections "$program"
       stop "$program"
 

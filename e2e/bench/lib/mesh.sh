@@ -54,7 +54,7 @@ measure_mesh_rate() {
       sample "$key added p99" "$program" "$round" $((${p99[$program]} - ${p99[direct]}))
     done
   done
-  for program in "${MESH_PROGRAMS[@]}"; do sample "$key memory" "$program" 1 "$(rss_mib "$program-mesh")"; done
+  for program in "${MESH_PROGRAMS[@]}"; do sample_memory "$key memory" "$program" 1 "$program-mesh"; done
 }
 
 measure_mesh_get() {

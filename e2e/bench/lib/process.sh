@@ -130,6 +130,13 @@ cpu_end() {
 rss_mib() { sum_status_mib "$1" VmRSS; }
 peak_rss_mib() { sum_status_mib "$1" VmHWM; }
 
+# sample_memory FIGURE PROGRAM ROUND [NAME]: records the resident memory of NAME (default: PROGRAM), and its private part,
+# which excludes the pages of binaries and libraries.
+sample_memory() {
+  sample "$1" "$2" "$3" "$(rss_mib "${4:-$2}")"
+  sample "$1 private" "$2" "$3" "$(sum_status_mib "${4:-$2}" RssAnon)"
+}
+
 sum_status_mib() {
   local pid field value total=0
   for pid in $(process_pids "$1"); do

@@ -26,7 +26,7 @@ measure_small() {
     sample "small $1 rate" direct "$round" "$RATE"
     sample "small $1 p50" direct "$round" "$P50"
   done
-  for program in "${SMALL_PROXIES[@]}"; do sample "small $1 memory" "$program" 1 "$(rss_mib "$program")"; done
+  for program in "${SMALL_PROXIES[@]}"; do sample_memory "small $1 memory" "$program" 1; done
 }
 
 measure_rate() {
