@@ -87,6 +87,7 @@ measure_cache_disk_miss() {
     before=$(received_bytes ours-disk-distant)
     time_downloads "$(url ours-disk-distant "/eight/$round-@")"
     sample "cache disk refetched" ours "$round" $((($(received_bytes ours-disk-distant) - before) >> 10))
+    sample "cache disk hit time" ours "$round" "$TOTAL_MS"
     sample "cache disk first" ours "$round" "$TTFB_MS"
     time_downloads "$(url distant /eight/a)" -H "If-None-Match: $etag"
     sample "cache disk first" direct "$round" "$TTFB_MS"
