@@ -127,6 +127,9 @@ impl CheckKey {
         let tunnel = backend.tunnel.clone();
         let subscribers = Arc::clone(subscribers);
         AbortOnDropHandle::new(tokio::spawn(async move {
+            if let Some(peer) = &tunnel {
+                peer.wait_for_identity().await;
+            }
             let config = &self.config;
             let probe = self.effective_probe();
             let tls = config.tls.as_ref().or(self.tls.as_ref());

@@ -37,12 +37,15 @@ use crate::{
 /// How long the tunnel port may take to accept a TCP connection if plaintext is an alternative. The peer's
 /// kernel answers this, so a busy sidecar does not cause a fallback.
 const FALLBACK_CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long after startup health checks wait for the first certificate.
+const IDENTITY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of pods that are remembered as having a tunnel. The oldest are forgotten first.
 const MAX_CONFIRMED_PODS: usize = 8192;
 
 /// The client side of all tunnels from this pod.
 pub struct TunnelClient {
     identity: WorkloadIdentity,
+    identity_deadline: Instant,
     port: u16,
     pub(super) edges: Arc<EdgeTable>,
     is_strict: AtomicBool,
@@ -79,6 +82,7 @@ impl TunnelClient {
     pub fn new(identity: WorkloadIdentity, port: u16, edges: Arc<EdgeTable>) -> Self {
         Self {
             identity,
+            identity_deadline: Instant::now() + IDENTITY_TIMEOUT,
             port,
             edges,
             is_strict: AtomicBool::new(false),
@@ -119,6 +123,13 @@ impl TunnelClient {
 
     pub(super) fn account(&self) -> Option<Account> {
         self.identity.account()
+    }
+
+    pub(super) async fn wait_for_identity(&self) {
+        let mut changes = self.identity.subscribe();
+        let issued = async { while self.account().is_none() && changes.changed().await.is_ok() {} };
+        // After the deadline, the tunnel's error names the missing certificate.
+        let _ = timeout_at(self.identity_deadline, issued).await;
     }
 
     pub(super) fn is_confirmed(&self, pod_uid: &str) -> bool {

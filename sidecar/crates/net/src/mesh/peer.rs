@@ -104,6 +104,13 @@ impl TunnelPeer {
         self.client.has_service(&self.target.service)
     }
 
+    /// Waits until a starting sidecar has the certificate that a tunnel to this backend needs.
+    pub async fn wait_for_identity(&self) {
+        if self.is_meshed() {
+            self.client.wait_for_identity().await;
+        }
+    }
+
     /// Returns `true` if existing plaintext connections may be reused. Also retries the tunnel if that is due.
     pub fn may_reuse_plaintext(self: &Arc<Self>) -> bool {
         !self.is_meshed() || self.may_fall_back() && self.plaintext_reason().is_some()
@@ -194,6 +201,12 @@ impl TunnelPeer {
         }
         match self.open_tunnel(call, may_fall_back).await {
             Ok(answered) => self.establish(call, answered),
+            // A health check has little time for its handshake, so its failure must not downgrade the calls.
+            Err(TunnelFailure { reason: EdgeTransport::HandshakeFailed, .. })
+                if call.counted_as.is_none() && self.may_fall_back() =>
+            {
+                connect_directly().await
+            }
             Err(TunnelFailure { reason, error }) if may_fall_back && self.fall_back(reason, &error) => {
                 match connect_plaintext(reason).await {
                     // The pod has closed its plaintext ports, so the tunnel was probably only slow.
