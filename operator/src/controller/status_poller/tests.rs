@@ -145,12 +145,15 @@ async fn polls_mesh_report_of_meshed_pods() {
 async fn polls_starting_sidecar_again() {
     let (index, policy) = index_with_pods(&[1]);
     let hash = apply_config(&index, &["new"]).hashes.pop_first().unwrap();
-    let starting = json!({"hash": hash, "starting": true});
+    let starting = json!({"hash": hash, "starting": true, "remarks": ["waiting for a certificate"]});
     let port = serve(Router::new().route("/status", get(async move || starting.to_string()))).await;
     let next = StatusPoller { client: client(), port }.poll(&policy, &index).await.unwrap();
     assert_eq!(
         (next, states(&index, &policy)),
         (Some(MIN_POLL_INTERVAL), vec![("1".to_owned(), ConfigSyncState::Pending)])
+    );
+    assert!(
+        index.sidecar_reports.get(&policy).unwrap().by_pod.values().all(|status| status.problem.is_none())
     );
 }
 
