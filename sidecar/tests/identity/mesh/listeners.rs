@@ -103,11 +103,11 @@ fn checks_are_not_calls() {
     for (kind, health) in every_check() {
         let mesh = TestMesh::new();
         let server = mesh.start_pod("shop/cart", pod_ip(1), &deny_all("Permissive"), &[]);
-        let client = Client::start(&mesh, kind, health.clone(), start_server(pod_ip(1), serve_greeting));
+        let client = Client::start(&mesh, kind, health.clone(), start_server(pod_ip(1), drop));
         retry("a check has finished", || client.backend_metric("up").pop());
         let report: MeshReport =
             serde_json::from_str(&get(server.admin_address, MESH_PATH).unwrap().1).unwrap();
-        assert_eq!(report.edges, [], "{kind} {health}");
+        assert_eq!(service_edges(&server, "cart"), [], "{kind} {health}");
         assert_eq!(report.health_checks[0].peer, "shop/web");
         assert_eq!(service_edges(&client.sidecar, "cart"), [], "{kind} {health}");
         assert!(!server.log().contains("mesh.allow"), "{}", server.log());
