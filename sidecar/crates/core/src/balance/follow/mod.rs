@@ -375,7 +375,16 @@ impl<D: Default + Send + Sync + 'static> PickerUpdateTask<D> {
         }
         if !live {
             let reason = picker.unavailable_message.trim_end();
-            tracing::warn!(listener = self.listener, reason, "no live backend");
+            // Pods often start before those of their Services, and need not be allowed to call all of them.
+            let is_expected = match &picker.backends[..] {
+                [] => self.had_live_backend.is_none() && picker.has_service(),
+                backends => backends.iter().all(|backend| backend.health().is_denied()),
+            };
+            if is_expected {
+                tracing::info!(listener = self.listener, reason, "no live backend");
+            } else {
+                tracing::warn!(listener = self.listener, reason, "no live backend");
+            }
         } else if self.had_live_backend == Some(false) {
             tracing::info!(listener = self.listener, "a live backend is available again");
         }

@@ -370,6 +370,10 @@ impl<D> BackendPicker<D> {
         line.map_or(NOT_DISCOVERED_MESSAGE, |(_, line)| &self.unavailable_message[line.clone()])
     }
 
+    pub(super) fn has_service(&self) -> bool {
+        self.backend_sets.iter().any(|(_, set)| set.service.is_some())
+    }
+
     /// Returns the mesh's edge for a call that found no backend. It names the Service of the preferred site.
     pub fn unsent_mesh_edge(&self, hint: &PickHint, protocol: EdgeProtocol) -> Option<Arc<EdgeCounters>> {
         let (_, set) = self.backend_sets.iter().find(|(id, _)| hint.site.is_none_or(|site| site == *id))?;
