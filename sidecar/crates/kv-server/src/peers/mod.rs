@@ -21,6 +21,7 @@ use std::{
 };
 
 use gossip::{CloseReason, ConnectionId, NodeOutput};
+use sidecar_base::problem::Problem;
 use sidecar_core::discovery::BackendSetReceiver;
 use sidecar_net::{Socket, WorkerQueue, tls::ClientAuthRegistry};
 use tokio::{
@@ -157,7 +158,14 @@ impl PeerManager {
             Ok(stream) => self.spawn_connection(stream, None, permit),
             Err(error) => {
                 self.local_store.stats.record_failed_handshake();
-                if self.log_limiter.should_log("greet") {
+                // Pods find each other before they have certificates, and a side without one just hangs up.
+                let lacks_certificate = error.get_ref().is_some_and(|cause| cause.is::<Problem>());
+                if lacks_certificate || error.kind() == io::ErrorKind::UnexpectedEof {
+                    if self.log_limiter.should_log("hangup") {
+                        let peer = address.map(tracing::field::display);
+                        tracing::info!(peer, %error, "peer connection ended before authentication");
+                    }
+                } else if self.log_limiter.should_log("greet") {
                     let peer = address.map(|peer| SocketAddr::new(peer.ip().to_canonical(), peer.port()));
                     let peer = peer.map(tracing::field::display);
                     tracing::warn!(peer, %error, "rejected connection that failed peer authentication");
