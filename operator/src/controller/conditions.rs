@@ -13,6 +13,8 @@ use k8s_openapi::{
 pub(super) const PENDING_REASON: &str = "Pending";
 /// Condition reason while no pod uses the policy or its mesh.
 pub(super) const NO_PODS_REASON: &str = "NoPods";
+/// Reason of the Programmed condition while no sidecar runs the configuration.
+pub(super) const NO_SIDECARS_REASON: &str = "NoSidecars";
 /// Reason of the MutualTLS condition in the mesh's default mode.
 pub(super) const PERMISSIVE_REASON: &str = "Permissive";
 

@@ -1,10 +1,13 @@
 //! Derives the Programmed and Healthy conditions from the reports of a policy's sidecars.
 
-use crds::policy::{RolloutStatus, SidecarPolicyStatus};
+use crds::{
+    names,
+    policy::{RolloutStatus, SidecarPolicyStatus},
+};
 
-use super::conditions::{ConditionStatus, ConditionUpdate, PENDING_REASON, pluralize};
+use super::conditions::{ConditionStatus, ConditionUpdate, NO_SIDECARS_REASON, PENDING_REASON, pluralize};
 use crate::{
-    index::{ConfigSyncState, SidecarReports, SidecarSyncStatus},
+    index::{ConfigSyncState, Index, ObjectKey, SidecarReports, SidecarSyncStatus},
     sidecars::DesiredConfig,
 };
 
@@ -19,7 +22,11 @@ pub(super) fn programmed_condition(
     desired: &DesiredConfig,
 ) -> ConditionUpdate {
     if sidecar_count == 0 {
-        return ConditionUpdate::new(ConditionStatus::True, "NoSidecars", "no sidecar uses this policy");
+        return ConditionUpdate::new(
+            ConditionStatus::True,
+            NO_SIDECARS_REASON,
+            "no sidecar uses this policy",
+        );
     }
     let Some(reports) = reports.filter(|reports| reports.desired == *desired) else {
         let message = "the configuration was written; polling the sidecars to confirm that they run it";
@@ -122,6 +129,18 @@ fn pod_messages<'a>(
         status.filter_map(|status| Some((status.pod.as_str(), message_for(status)?))).collect();
     pods.sort_unstable();
     pods
+}
+
+/// Returns the Programmed condition of a policy that sidecars run only in addition to their main policy.
+pub(super) fn added_policy_condition(policy: &ObjectKey, index: &Index) -> Option<ConditionUpdate> {
+    let by_policy = index.pods_by_policy(&policy.namespace);
+    let combination = by_policy.combined_policy_names().iter().find(|name| {
+        names::policy_names_after_first(name).any(|added| added == policy.name)
+            && by_policy.injected_pods(name).next().is_some()
+    })?;
+    let main = names::first_policy_name(combination);
+    let message = format!("its sidecars are reported in the status of their main policy, such as {main}");
+    Some(ConditionUpdate::new(ConditionStatus::True, "Combined", message))
 }
 
 #[cfg(test)]

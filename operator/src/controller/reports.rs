@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use crds::policy::PodCounts;
 
-use super::conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, NO_PODS_REASON, PENDING_REASON};
+use super::conditions::{
+    ConditionStatus, ConditionUpdate, ConditionUpdates, NO_PODS_REASON, NO_SIDECARS_REASON, PENDING_REASON,
+};
 use crate::index::ObjectKey;
 
 #[derive(Default)]
@@ -88,6 +90,7 @@ pub(super) fn merge(reports: &BTreeMap<String, PolicyReport>) -> Option<PolicyRe
         let (scope, update) = all.min_by_key(|(_, update)| match update.status {
             ConditionStatus::False => 0,
             ConditionStatus::Unknown => 1,
+            ConditionStatus::True if update.reason == NO_SIDECARS_REASON => 3,
             ConditionStatus::True => 2,
         })?;
         let message = match not_true {

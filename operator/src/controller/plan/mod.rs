@@ -22,7 +22,8 @@ use super::{
     objects::DesiredObject,
     pod_counts,
     programmed::{
-        missing_identity_condition, programmed_condition, rollout_halted_condition, unhealthy_condition,
+        added_policy_condition, missing_identity_condition, programmed_condition, rollout_halted_condition,
+        unhealthy_condition,
     },
     reports::PolicyReport,
     sidecar_bypass::bypass_condition,
@@ -190,6 +191,8 @@ fn plan_parsed_policy(
     let own_mesh = policy.spec.mesh.as_ref().filter(|_| !is_combined);
     if let Some(mesh) = own_mesh {
         programmed = mesh::include_combined_sidecars(programmed, &info.key, mesh, index);
+    } else if sidecars == 0 {
+        programmed = added_policy_condition(&info.key, index).unwrap_or(programmed);
     }
     // A key-value Service is created only for a single policy. A combination of merged policies uses the
     // Services of the policy that sets `kv`.
