@@ -37,7 +37,7 @@ pub struct CacheSpec {
     pub settings: CacheSettings,
 
     /// Secret with the bucket's credentials. `sealKey` encrypts cached responses and must be at least 16
-    /// random bytes (`openssl rand -base64 32`); if it is missing, nothing is cached. `accessKey` and
+    /// random bytes (`openssl rand -base64 32`); if it is missing, the bucket is not used. `accessKey` and
     /// `secretKey` authenticate to the store; if they are missing, the pod's web identity is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret: Option<SecretReference>,
