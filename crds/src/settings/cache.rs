@@ -52,9 +52,10 @@ pub struct CacheSettings {
     #[serde(default = "default_max_size")]
     pub max_size: ByteSize,
 
-    /// Maximum total size of responses in the bucket. The least recently read responses are evicted first.
-    #[serde(default = "default_capacity")]
-    pub capacity: ByteSize,
+    /// Maximum total size of responses in the bucket; for the disk, use `local.capacity`. The least recently
+    /// read responses are evicted first. Defaults to `100Gi`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<ByteSize>,
 
     /// Memory for responses being written to the disk, and again for those being written to the bucket. A
     /// response is not cached if it is written too slowly.
@@ -83,6 +84,10 @@ pub struct CacheSettings {
 impl CacheSettings {
     pub fn has_bucket(&self) -> bool {
         self.bucket.is_some()
+    }
+
+    pub fn bucket_capacity(&self) -> ByteSize {
+        self.capacity.clone().unwrap_or_else(|| ByteSize::gibibytes(100))
     }
 
     /// Returns the name of the bucket, or an empty string if there is none.
@@ -119,7 +124,7 @@ impl Default for CacheSettings {
             addressing: AddressingStyle::default(),
             min_size: default_min_size(),
             max_size: default_max_size(),
-            capacity: default_capacity(),
+            capacity: None,
             fill_memory: default_fill_memory(),
             timeout: default_timeout(),
             public_prefixes: Vec::new(),
@@ -177,10 +182,6 @@ fn default_min_size() -> ByteSize {
 
 fn default_max_size() -> ByteSize {
     ByteSize::gibibytes(4)
-}
-
-fn default_capacity() -> ByteSize {
-    ByteSize::gibibytes(100)
 }
 
 fn default_fill_memory() -> ByteSize {

@@ -108,7 +108,7 @@ fn cache_config(
     settings.endpoint.clone_from(&arguments.cache_endpoint);
     settings.bucket.clone_from(&arguments.cache_bucket);
     settings.min_size = arguments.cache_min_size.clone();
-    settings.capacity = arguments.cache_capacity.clone().unwrap_or(settings.capacity);
+    settings.capacity.clone_from(&arguments.cache_capacity);
     Ok(Some(Cache {
         access_key_file: Some(keys.access_key),
         secret_key_file: Some(keys.secret_key),

@@ -93,7 +93,7 @@ fn passes_cache_keys_through_files() {
     };
     let cache = listener.cache.as_ref().unwrap();
     assert_eq!((cache.name.as_str(), cache.settings.min_size.bytes()), ("sidecar", 64_000_000));
-    assert_eq!(cache.settings.capacity.bytes(), 10 << 30);
+    assert_eq!(cache.settings.bucket_capacity().bytes(), 10 << 30);
     assert_eq!(fs::read_to_string(&cache.seal_key_file).unwrap(), "0123456789abcdef");
     assert!(
         parse(&line.replace("0123456789abcdef", "short")).is_err(),

@@ -147,7 +147,7 @@ impl CacheAction {
                 cache.check_store_access().await.map_err(store_error)?;
                 let contents = cache.usage().await.map_err(store_error)?;
                 let responses = contents.objects;
-                let capacity = &settings.settings.capacity;
+                let capacity = settings.settings.bucket_capacity();
                 let mebibytes = contents.bytes.div_ceil(1 << 20);
                 format!(
                     "{responses} responses ({mebibytes} MiB) in bucket {bucket} at {endpoint}, capacity {capacity}"

@@ -281,7 +281,7 @@ impl Janitor {
     }
 
     fn cache_capacity_bytes(&self) -> u64 {
-        self.0.settings().settings.capacity.bytes()
+        self.0.settings().settings.bucket_capacity().bytes()
     }
 }
 
