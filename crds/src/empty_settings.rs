@@ -1,7 +1,7 @@
-//! Security settings that a policy must not leave empty.
+//! Settings that a policy must not leave empty.
 //!
 //! A YAML key without a value is null, which counts as unset. For these settings, a wrong indentation or a
-//! missing template value would therefore remove a restriction unnoticed.
+//! missing template value would therefore remove a restriction or turn off a feature unnoticed.
 
 use serde_json::Value;
 
@@ -30,6 +30,54 @@ pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 21] = [
     ("spec.udp.health", &["tls"]),
 ];
 
+/// The other settings whose presence turns a feature on. An empty one is accepted with a warning.
+const FEATURE_SETTINGS: [(&str, &[&str]); 22] = [
+    ("spec", &["awsCredentials", "defaults", "files", "kv"]),
+    ("spec.defaults.http", &["accessLog", "tracing"]),
+    ("spec.files.items", &["reload"]),
+    ("spec.http", &["accessLog", "cache", "service", "tracing"]),
+    ("spec.http.authentication", &["apiKeys", "basic", "external", "jwt", "oidc"]),
+    ("spec.http.authentication.oidc", &["bearerTokens", "oauth2Proxy"]),
+    ("spec.http.authentication.oidc.oauth2Proxy", &["allowedEmails", "signInPage"]),
+    ("spec.http.cache", &["local"]),
+    ("spec.http.health", &["grpc", "path"]),
+    ("spec.http.routes", &["retry", "sessionPersistence", "splitBy"]),
+    ("spec.http.sites", &["awsSigv4"]),
+    ("spec.http.sites.tls", &["clientCertificate", "clientCertificateSecret"]),
+    ("spec.http.tracing", &["export"]),
+    ("spec.injection", &["proxy", "rollout"]),
+    ("spec.kv", &["peers", "snapshot"]),
+    ("spec.tcp", &["accessLog", "rebalance", "service"]),
+    ("spec.tcp.backendTls", &["clientCertificate", "clientCertificateSecret"]),
+    ("spec.tcp.health", &["http", "mysql", "postgres", "redis"]),
+    ("spec.tcp.health.postgres", &["role"]),
+    ("spec.tcp.health.redis", &["role"]),
+    ("spec.udp", &["accessLog", "health", "service"]),
+    ("spec.udp.health", &["http", "udp"]),
+];
+
+/// The keys for which `{}` turns a feature on with its defaults.
+const KEYS_WITH_DEFAULTS: [&str; 18] = [
+    "accessLog",
+    "backendTls",
+    "bearerTokens",
+    "cache",
+    "grpc",
+    "health",
+    "kv",
+    "local",
+    "mesh",
+    "mysql",
+    "oauth2Proxy",
+    "postgres",
+    "rebalance",
+    "redis",
+    "rollout",
+    "sessionPersistence",
+    "signInPage",
+    "tracing",
+];
+
 /// Returns the paths, such as `spec.http[0].tls`, of the security settings that are null in `manifest`.
 pub fn find(manifest: &Value) -> Vec<String> {
     find_still_unset(manifest, manifest)
@@ -37,8 +85,25 @@ pub fn find(manifest: &Value) -> Vec<String> {
 
 /// Like [`find`], but omits the settings that the `current` policy has since set, and removed list items.
 pub fn find_still_unset(manifest: &Value, current: &Value) -> Vec<String> {
+    find_nulls(&SECURITY_SETTINGS, manifest, current)
+}
+
+/// Like [`find_still_unset`], for the keys that turn on a feature, such as `spec.kv`.
+pub fn find_features(manifest: &Value, current: &Value) -> Vec<String> {
+    find_nulls(&FEATURE_SETTINGS, manifest, current)
+}
+
+/// Returns the fix for the empty key at `path`.
+pub fn remedy(path: &str) -> String {
+    match path.rsplit('.').next().filter(|key| KEYS_WITH_DEFAULTS.contains(key)) {
+        Some(key) => format!("set or remove this key (`{key}: {{}}` turns it on)"),
+        None => "set or remove this key".to_owned(),
+    }
+}
+
+fn find_nulls(settings: &[(&str, &[&str])], manifest: &Value, current: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    for (object, names) in SECURITY_SETTINGS {
+    for &(object, names) in settings {
         for name in names {
             let steps: Vec<&str> = object.split('.').chain([*name]).collect();
             collect(manifest, current, &steps, "", &mut found);

@@ -58,6 +58,12 @@ impl<K> AwsSigv4Settings<K> {
         }
     }
 
+    /// Returns `true` if the service follows the signing rules of S3. `s3tables` and `s3vectors` do not,
+    /// despite their names.
+    pub fn is_s3(&self) -> bool {
+        ["s3", "s3-object-lambda", "s3-outposts", "s3express"].contains(&self.service.as_str())
+    }
+
     /// Returns a copy with a different credential source.
     pub fn with_keys<T>(&self, keys: T) -> AwsSigv4Settings<T> {
         let Self { region, service, unsigned_payload, .. } = self;

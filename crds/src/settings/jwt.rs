@@ -18,6 +18,7 @@ pub const MAX_VALUES_PER_CLAIM_RULE: u32 = 32;
 /// Upper bound on the allowed clock skew. A larger value would accept tokens long after they expire.
 pub const MAX_JWT_LEEWAY: Duration = Duration::from_secs(600);
 
+pub const DEFAULT_JWKS_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 pub const MIN_JWKS_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 pub const MAX_JWKS_REFRESH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -179,7 +180,7 @@ fn default_leeway() -> Duration {
 }
 
 fn default_refresh() -> Duration {
-    Duration::from_secs(300)
+    DEFAULT_JWKS_REFRESH_INTERVAL
 }
 
 fn default_token_header() -> String {

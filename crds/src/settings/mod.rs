@@ -72,9 +72,9 @@ pub use http::{
 };
 pub use http2::{HTTP2_WINDOW_RANGE, Http2Settings, MIN_PING_INTERVAL};
 pub use jwt::{
-    ClaimHeader, ClaimRule, JwksSettings, JwtAlgorithm, JwtSettings, MAX_AUDIENCES, MAX_CLAIM_HEADERS,
-    MAX_CLAIMS, MAX_JWKS_REFRESH_INTERVAL, MAX_JWT_LEEWAY, MAX_VALUES_PER_CLAIM_RULE,
-    MIN_JWKS_REFRESH_INTERVAL,
+    ClaimHeader, ClaimRule, DEFAULT_JWKS_REFRESH_INTERVAL, JwksSettings, JwtAlgorithm, JwtSettings,
+    MAX_AUDIENCES, MAX_CLAIM_HEADERS, MAX_CLAIMS, MAX_JWKS_REFRESH_INTERVAL, MAX_JWT_LEEWAY,
+    MAX_VALUES_PER_CLAIM_RULE, MIN_JWKS_REFRESH_INTERVAL,
 };
 pub use kv::{
     DEFAULT_KV_PORT, KvSettings, KvSnapshotSettings, MAX_KV_SIZE, MIN_KV_SIZE, default_kv_size,

@@ -12,7 +12,6 @@ use crds::{
 };
 
 use super::{
-    Problem,
     common::{check_backend_tls, check_unique_name},
     field_scope::FieldScope,
 };
@@ -35,26 +34,6 @@ pub(super) fn check_middleware(listener: &HttpListener, scope: &mut FieldScope<'
     if let Some(settings) = &listener.authentication {
         check_authentication(settings, listener, &mut scope.field("authentication"));
     }
-}
-
-/// Returns a warning for each per-user rate limit on a listener that does not identify users. It is not an
-/// error, so that existing configurations stay valid.
-pub(super) fn warn_about_unenforced_user_rate_limits(
-    listeners: &[HttpListener],
-) -> impl Iterator<Item = Problem> {
-    let anonymous = listeners.iter().enumerate().filter(|(_, listener)| {
-        !listener.authentication.as_deref().is_some_and(Authentication::identifies_clients)
-    });
-    anonymous.flat_map(|(listener, HttpListener { settings, .. })| {
-        let limits = settings.rate_limits.iter().enumerate();
-        limits.filter(|(_, limit)| limit.scope == RateLimitScope::User).map(move |(index, _)| {
-            Problem::for_field(
-                format!("http[{listener}].rateLimits[{index}].scope"),
-                "this listener does not identify users, so the limit allows every request",
-                "add authentication to the listener (external needs responseHeaders)",
-            )
-        })
-    })
 }
 
 fn check_authentication(settings: &Authentication, listener: &HttpListener, scope: &mut FieldScope<'_>) {

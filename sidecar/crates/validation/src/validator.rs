@@ -8,8 +8,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    InvalidConfig, Problem, check_nesting, diagnose, file_items, lines::LineIndex, listeners::ListenerSet,
-    mesh, middleware, routes, rules, schema_check, sockets, yaml,
+    InvalidConfig, Problem, check_nesting, diagnose, empty_feature_warning, file_items,
+    find_ineffective_settings, lines::LineIndex, listeners::ListenerSet, mesh, rules, schema_check, sockets,
+    yaml,
 };
 
 /// Maximum size of a configuration in bytes, which is also the size limit of a ConfigMap.
@@ -102,12 +103,15 @@ impl Validator {
         warnings.extend(findings.unknown_security_fields.iter().cloned());
         warnings.extend(template_errors);
         warnings.extend(warn_about_empty_settings(value));
-        warnings.extend(routes::shadowed_matches(&config.http));
-        warnings.extend(middleware::warn_about_unenforced_user_rate_limits(&config.http));
+        // A policy's status has these warnings, with the paths that its author wrote.
+        if config.policy.is_none() {
+            warnings.extend(find_ineffective_settings(&config));
+        }
         if config.listeners().next().is_none()
             && config.kv.is_none()
             && config.files.is_none()
             && config.mesh.is_none()
+            && config.aws_credentials.is_none()
         {
             warnings.push(Problem::for_field(
                 "http",
@@ -131,15 +135,15 @@ impl Validator {
     }
 }
 
-/// Applies the check for a policy's spec, whose security settings have the same paths.
+/// Applies the checks for a policy's spec, whose settings have the same paths.
 fn warn_about_empty_settings(config: Value) -> Vec<Problem> {
-    let paths = empty_settings::find(&Value::from_iter([("spec", config)]));
-    let fields = paths.iter().filter_map(|path| path.strip_prefix("spec."));
-    fields
-        .map(|field| {
-            Problem::for_field(field, "the key is empty, so it restricts nothing", "set or remove it")
-        })
-        .collect()
+    let policy = Value::from_iter([("spec", config)]);
+    let restrictions = empty_settings::find(&policy).into_iter().map(|path| {
+        let field = path.trim_start_matches("spec.");
+        Problem::for_field(field, "the key is empty, so it restricts nothing", empty_settings::remedy(field))
+    });
+    let features = empty_settings::find_features(&policy, &policy).into_iter();
+    restrictions.chain(features.map(|path| empty_feature_warning(path.trim_start_matches("spec.")))).collect()
 }
 
 fn decode_config_file(bytes: &[u8]) -> Result<Cow<'_, str>, InvalidConfig> {
@@ -203,7 +207,8 @@ mod tests {
 ";
         let validator = Validator::new(([127, 0, 0, 1], 15470).into());
         let warnings = validator.validate(text.as_bytes()).unwrap().warnings;
-        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].to_string().contains("http[0].authentication: the key is empty"), "{warnings:?}");
+        assert!(warnings[1].remedy.contains("accessLog: {}"), "{warnings:?}");
     }
 }

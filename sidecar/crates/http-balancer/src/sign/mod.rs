@@ -47,8 +47,6 @@ const CLOCK_SKEW_THRESHOLD_SECS: i64 = 60;
 const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 const PAYLOAD_HEADER: &str = "x-amz-content-sha256";
 
-/// Services that follow the signing rules of S3. `s3tables` and `s3vectors` do not, despite their names.
-const S3_SERVICES: [&str; 4] = ["s3", "s3-object-lambda", "s3-outposts", "s3express"];
 /// The signing name of VPC Lattice, which accepts only unsigned payloads.
 const VPC_LATTICE: &str = "vpc-lattice-svcs";
 
@@ -99,7 +97,7 @@ impl SiteSigners {
                 Ok(signer) => signers.push(SignedSite {
                     name: site.name.clone(),
                     signer,
-                    endpoints: is_s3(settings).then(|| S3Endpoints::new(listener, settings)),
+                    endpoints: settings.is_s3().then(|| S3Endpoints::new(listener, settings)),
                 }),
                 Err(problem) => problems.push(problem.with_path_prefix(&format!("sites[{index}].awsSigv4"))),
             }
@@ -155,7 +153,7 @@ impl Sigv4Signer {
             }
             Some(hash) => Ok(PayloadHash::Precomputed(hash.into())),
             None if request.framing == Framing::None => Ok(PayloadHash::Precomputed(sha256_hex(&[]).into())),
-            None if is_s3(&self.settings) && (secure || self.settings.unsigned_payload) => {
+            None if self.settings.is_s3() && (secure || self.settings.unsigned_payload) => {
                 Ok(PayloadHash::Precomputed(UNSIGNED_PAYLOAD.into()))
             }
             None => Ok(PayloadHash::FromBody),
@@ -220,7 +218,7 @@ fn signature_headers(
     let payload_hash = route_payload.map_or(payload_hash, |(_, value)| value);
     let signing_settings = signing_settings(route_payload.is_none());
     let fields = fields.iter().map(|(name, value)| (&**name, value.as_str()));
-    let target = canonical_target(edits.path.unwrap_or_else(|| request.path()), is_s3(settings));
+    let target = canonical_target(edits.path.unwrap_or_else(|| request.path()), settings.is_s3());
     let url = format!("https://{host}{target}");
     let identity = credentials.clone().into();
     let params = v4::SigningParams::builder().identity(&identity).region(&settings.region);
@@ -259,10 +257,6 @@ fn signing_settings(add_payload_header: bool) -> SigningSettings {
         settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
     }
     settings
-}
-
-fn is_s3(settings: &AwsSigv4) -> bool {
-    S3_SERVICES.contains(&settings.service.as_str())
 }
 
 /// Returns the hex-encoded SHA-256 hash of `body`.
