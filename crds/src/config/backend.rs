@@ -163,7 +163,7 @@ pub enum AddressFamily {
 }
 
 /// A backend that the operator could not resolve.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UnresolvedBackend {
     /// The unresolved object, such as `Service storage/minio`.

@@ -31,11 +31,14 @@ pub mod conditions {
     /// Pods with an outdated or missing sidecar have been replaced, if the policy asks for replacement. The
     /// status lists this condition only when it is not True.
     pub const REPLACED: &str = "Replaced";
+    /// Every setting has an effect, and the selectors match a pod. This condition is present only while it is
+    /// False.
+    pub const EFFECTIVE: &str = "Effective";
     /// The configuration is written, RBAC is granted, and no sidecar rejects the configuration.
     pub const READY: &str = "Ready";
 }
 
-/// Maximum number of status conditions. The operator writes up to nine, and the rest are left for other
+/// Maximum number of status conditions. The operator writes up to ten, and the rest are left for other
 /// controllers.
 const MAX_CONDITIONS: u32 = 16;
 
@@ -47,8 +50,9 @@ pub struct SidecarPolicyStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Accepted, ResolvedRefs, Programmed and Ready are always present. Healthy, Enforced and Replaced appear
-    /// only when not True, Conflicted only when True, and MutualTLS only with a mesh. Messages suggest a fix.
+    /// Accepted, ResolvedRefs, Programmed and Ready are always present. Healthy, Enforced, Effective and
+    /// Replaced appear only when not True, Conflicted only when True, and MutualTLS only with a mesh. Messages
+    /// suggest a fix.
     #[schemars(
         length(max = MAX_CONDITIONS),
         extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"])

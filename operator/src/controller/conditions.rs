@@ -75,6 +75,8 @@ pub(super) struct ConditionUpdates {
     pub enforced: Option<ConditionUpdate>,
     /// Set if the policy has a mesh, or meshed pods remain after its removal.
     pub mutual_tls: Option<ConditionUpdate>,
+    /// Set if a setting or selector has no effect. It is computed last, for the policy as a whole.
+    pub effective: Option<ConditionUpdate>,
     pub ready: ConditionUpdate,
 }
 
@@ -96,6 +98,7 @@ pub(super) fn build_conditions(
         (conditions::ENFORCED, updates.enforced.as_ref()),
         (conditions::MUTUAL_TLS, updates.mutual_tls.as_ref()),
         (conditions::REPLACED, replaced),
+        (conditions::EFFECTIVE, updates.effective.as_ref()),
         (conditions::READY, Some(&updates.ready)),
     ];
     let updates = updates.into_iter().filter_map(|(type_, update)| Some((type_, update?)));
@@ -168,6 +171,7 @@ mod tests {
             unhealthy: None,
             enforced: None,
             mutual_tls: None,
+            effective: None,
             ready,
         }
     }

@@ -3,14 +3,15 @@
 //! The API server rejects them if it sees them. Client-side apply drops them first, and only its annotation
 //! shows what the manifest said.
 
-use crds::{empty_settings::find_still_unset, policy::SidecarPolicy};
+use crds::{
+    empty_settings::{find_still_unset, remedy},
+    policy::SidecarPolicy,
+};
 use kube::ResourceExt;
 use serde_json::Value;
 
 use super::conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates};
-use crate::index::PolicyInfo;
-
-const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
+use crate::index::{PolicyInfo, empty_features::LAST_APPLIED_ANNOTATION};
 
 /// Returns `updates` with Enforced set to False if the policy has empty settings. The policy stays Ready.
 pub(super) fn with_empty_settings(updates: &ConditionUpdates, info: &PolicyInfo) -> ConditionUpdates {
@@ -19,10 +20,10 @@ pub(super) fn with_empty_settings(updates: &ConditionUpdates, info: &PolicyInfo)
     if paths.is_empty() {
         return updates;
     }
-    let message = format!(
-        "the last kubectl apply left {} empty, which restricts nothing: set or remove each key, and apply again",
-        paths.join(", ")
-    );
+    let describe = |path: &String| {
+        format!("the last kubectl apply left {path} empty, which restricts nothing: {}", remedy(path))
+    };
+    let message = paths.iter().map(describe).collect::<Vec<_>>().join("; ");
     updates.enforced = Some(match updates.enforced.filter(|other| other.status == ConditionStatus::False) {
         Some(other) => {
             ConditionUpdate::new(other.status, other.reason, format!("{message}; {}", other.message))

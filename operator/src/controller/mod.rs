@@ -43,6 +43,7 @@ mod apply;
 mod canary;
 pub(crate) mod conditions;
 mod config_writer;
+mod effective;
 mod empty_settings;
 pub(crate) mod enforced;
 mod evict;

@@ -114,6 +114,7 @@ pub(super) fn merge(reports: &BTreeMap<String, PolicyReport>) -> Option<PolicyRe
             updates.mutual_tls.as_ref().filter(|update| update.reason != NO_PODS_REASON)
         })
         .or_else(|| worst(|updates| updates.mutual_tls.as_ref())),
+        effective: None,
         ready: worst(|updates| Some(&updates.ready))?,
     };
     let pods = reports.values().fold(PodCounts::default(), |total, report| total + report.pod_counts);
@@ -139,6 +140,7 @@ mod tests {
             unhealthy: None,
             enforced: None,
             mutual_tls: None,
+            effective: None,
             ready: update(ready),
         };
         PolicyReport {

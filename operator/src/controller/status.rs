@@ -19,6 +19,7 @@ use super::{
     FIELD_MANAGER,
     apply::is_namespace_terminating,
     conditions::{ConditionUpdates, build_conditions, is_problem, transitions},
+    effective::NO_MATCHING_PODS_REASON,
     empty_settings::with_empty_settings,
     evict::{eviction_disabled_condition, replaced_condition},
     status_patch::{apply_status, object_reference},
@@ -32,7 +33,8 @@ use crate::{
 const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Conditions that are not always present.
-const OPTIONAL_CONDITIONS: [&str; 5] = [
+const OPTIONAL_CONDITIONS: [&str; 6] = [
+    conditions::EFFECTIVE,
     conditions::HEALTHY,
     conditions::CONFLICTED,
     conditions::ENFORCED,
@@ -118,7 +120,10 @@ impl StatusWriter {
         apply_status(&self.client, info, FIELD_MANAGER, &status).await?;
         self.record_write(info, attempted_at, Some(status.clone()));
         for condition in transitions(previous, &status.conditions) {
-            self.publish_transition(info, condition).await;
+            // A new policy usually precedes its pods, which deserves no Warning.
+            if condition.reason != NO_MATCHING_PODS_REASON {
+                self.publish_transition(info, condition).await;
+            }
         }
         Ok(None)
     }

@@ -12,6 +12,7 @@ use kube::Resource;
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
+use super::empty_features;
 use crate::inject::select;
 
 /// A parsed policy, or the raw contents of one that failed to parse.
@@ -75,6 +76,7 @@ impl UnparsablePolicy {
 impl<'de, K: DeserializeOwned> Deserialize<'de> for MaybeParsed<K> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut object = Value::deserialize(deserializer)?;
+        empty_features::record(&mut object);
         let error = match K::deserialize(&object) {
             Ok(policy) => return Ok(Self(Ok(policy))),
             Err(error) => error.to_string(),

@@ -7,6 +7,7 @@
 mod cache;
 mod changes;
 mod effective;
+pub(crate) mod empty_features;
 mod gateway_watches;
 mod intern;
 mod lenient;

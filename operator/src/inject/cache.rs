@@ -51,13 +51,19 @@ impl<'a> CacheVolume<'a> {
 /// Fails if a cache names a directory in which the sidecar cannot write.
 pub(super) fn check_directories(policy: &SidecarPolicySpec) -> Result<(), InjectError> {
     for listener in &policy.http {
-        if let Some(directory) = custom_directory(listener)
-            && mount_for(policy, listener).is_none_or(|mount| mount.read_only)
-        {
+        if let Some(directory) = unwritable_directory(policy, listener) {
             return Err(InjectError::CacheDirectoryNotMounted { listener: listener.name.clone(), directory });
         }
     }
     Ok(())
+}
+
+/// Returns the cache directory of `listener` if it is not in a writable volume.
+pub(crate) fn unwritable_directory(
+    policy: &SidecarPolicySpec,
+    listener: &HttpListenerSpec,
+) -> Option<String> {
+    custom_directory(listener).filter(|_| mount_for(policy, listener).is_none_or(|mount| mount.read_only))
 }
 
 /// Returns the mount that contains the cache directory of `listener`, if it names one.

@@ -8,7 +8,7 @@
 
 mod aws_region;
 pub mod bounds;
-mod cache;
+pub(crate) mod cache;
 pub(crate) mod captured;
 pub mod cluster;
 pub mod combine;

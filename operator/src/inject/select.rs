@@ -437,6 +437,12 @@ pub fn selector_matches(selector: &LabelSelector, labels: &BTreeMap<String, Stri
             .all(|requirement| unmet_requirement(requirement, labels).is_none())
 }
 
+/// Returns `true` if the selector has no requirements.
+pub(crate) fn selects_everything(selector: &LabelSelector) -> bool {
+    selector.match_labels.iter().all(BTreeMap::is_empty)
+        && selector.match_expressions.iter().all(Vec::is_empty)
+}
+
 /// Explains why the selector does not match the labels. Returns `None` if it matches.
 fn mismatch_reason(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> Option<String> {
     let label_mismatch =

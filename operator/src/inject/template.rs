@@ -42,6 +42,8 @@ const TOKEN_TTL_SECONDS: u64 = 3600;
 const LEGACY_TOKEN_TTL_SECONDS: u64 = 3607;
 /// Time allowed for startup. The sidecar waits for its configuration, and restarting it would not help.
 const STARTUP_TIMEOUT_SECONDS: u32 = 600;
+pub(crate) const STARTUP_PROBE_PERIOD_SECONDS: u32 = 1;
+pub(crate) const STARTUP_PROBE_FAILURES: u32 = STARTUP_TIMEOUT_SECONDS / STARTUP_PROBE_PERIOD_SECONDS;
 
 /// The `preStop` hook, which tells other pods to stop routing to this one. SIGTERM would be too late, because
 /// a native sidecar gets it only after the application exits.
@@ -173,7 +175,8 @@ impl SidecarTemplate {
             "ports": [{"name": "sidecar-admin", "containerPort": ADMIN_PORT, "protocol": "TCP"}],
             "startupProbe": {
                 "httpGet": {"path": "/ready", "port": ADMIN_PORT},
-                "periodSeconds": 1, "timeoutSeconds": 2, "failureThreshold": STARTUP_TIMEOUT_SECONDS,
+                "periodSeconds": STARTUP_PROBE_PERIOD_SECONDS, "timeoutSeconds": 2,
+                "failureThreshold": STARTUP_PROBE_FAILURES,
             },
             "livenessProbe": {
                 "httpGet": {"path": "/live", "port": ADMIN_PORT},

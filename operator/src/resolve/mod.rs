@@ -5,6 +5,7 @@
 
 pub(crate) mod deleted;
 mod files;
+pub(crate) mod ineffective;
 pub(crate) mod last_applied;
 pub(crate) mod mesh;
 pub(crate) mod routes;

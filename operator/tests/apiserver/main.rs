@@ -13,6 +13,7 @@ mod empty_settings;
 mod evictions;
 mod garbage_collection;
 mod identity;
+mod ineffective_settings;
 mod lifecycle;
 mod mesh;
 mod mesh_rules;

@@ -152,6 +152,7 @@ fn status_problems(metadata: &ObjectMeta, status: Option<&SidecarPolicyStatus>) 
         (conditions::HEALTHY, "False", Severity::Error),
         (conditions::ENFORCED, "False", Severity::Error),
         (conditions::ENFORCED, "Unknown", Severity::Note),
+        (conditions::EFFECTIVE, "False", Severity::Note),
         (conditions::REPLACED, "False", Severity::Note),
         (conditions::CONFLICTED, "True", Severity::Note),
     ] {

@@ -2,6 +2,7 @@
 //! changes, and reports anything that the user cannot read as unknown.
 
 mod analysis;
+mod ineffective;
 mod mesh;
 mod overlap;
 mod proposed;

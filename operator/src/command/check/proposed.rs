@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client, ResourceExt};
 use serde_json::Value;
 
-use super::{mesh, overlap, references::check_service_references};
+use super::{ineffective, mesh, overlap, references::check_service_references};
 use crate::{
     command::{
         finding::{Finding, Severity},
@@ -64,8 +64,12 @@ pub(super) async fn check_files(
         problems.extend(unusable_addresses(policy).into_iter().map(|text| (Severity::Error, text)));
         problems
             .extend(describe_unprotected_ports(&policy.spec).into_iter().map(|text| (Severity::Note, text)));
+        let settings = ineffective::describe_settings(policy, &policies);
+        problems.extend(settings.into_iter().map(|text| (Severity::Note, text)));
         if problems.iter().all(|(severity, _)| *severity != Severity::Error) {
             findings.push(Finding::new(Severity::Ok, format!("{title} is valid")));
+            let selector = ineffective::describe_unmatched_selector(policy, &owner, &manifests, client).await;
+            problems.extend(selector.map(|text| (Severity::Note, text)));
         }
         let to_finding = |(severity, text)| Finding::new(severity, format!("{title}: {text}"));
         findings.extend(problems.into_iter().map(to_finding));

@@ -12,6 +12,8 @@ use kube_cel::{Validator, apply_defaults};
 use regex::Regex;
 use serde_json::{Map, Value};
 
+use crate::index::empty_features;
+
 /// A validation error in one field of a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FieldError {
@@ -35,10 +37,14 @@ pub(super) fn parse_policy(object: &Value) -> Result<SidecarPolicy, Vec<FieldErr
     collector.check_version_and_name(object, &crd);
     schema_check::check(schema, object, SchemaDialect::Kubernetes, &mut collector);
     for path in empty_settings::find(object) {
-        collector
-            .add_error(&to_json_pointer(&path), "is empty, so it restricts nothing: set or remove this key");
+        let message = format!("is empty, so it restricts nothing: {}", empty_settings::remedy(&path));
+        collector.add_error(&to_json_pointer(&path), message);
     }
     ensure_no_errors(collector.errors)?;
+    let mut object = object.clone();
+    empty_features::record(&mut object);
+    remove_nulls(&mut object);
+    let object = &object;
     // Prefer the deserializer's error message, because it is clearer than a regex mismatch. The deserializer
     // loses the field path inside settings that several types share, so take the path from the regex error
     // for the same value.
@@ -72,6 +78,18 @@ pub(super) fn parse_policy(object: &Value) -> Result<SidecarPolicy, Vec<FieldErr
         errors.iter().map(field_error).collect::<Vec<FieldError>>()
     })?;
     Ok(policy)
+}
+
+/// Removes null fields, which the API server's defaults and CEL rules treat as absent.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
 }
 
 fn ensure_no_errors(errors: Vec<FieldError>) -> Result<(), Vec<FieldError>> {

@@ -411,6 +411,7 @@ fn conditions_for_accepted_policy(
             unhealthy: None,
             enforced: None,
             mutual_tls: None,
+            effective: None,
             ready,
         };
     };
@@ -436,6 +437,7 @@ fn conditions_for_accepted_policy(
         unhealthy: None,
         enforced: None,
         mutual_tls: None,
+        effective: None,
         ready: ConditionUpdate::new(ConditionStatus::False, "UnresolvedRefs", message),
     }
 }
@@ -466,6 +468,7 @@ pub(super) fn report_without_pods(info: &PolicyInfo, context: &PlanContext) -> P
         unhealthy: None,
         enforced: None,
         mutual_tls: has_mesh.then(|| ConditionUpdate::new(ConditionStatus::Unknown, NO_PODS_REASON, waiting)),
+        effective: None,
         ready: true_condition("NoPods", waiting),
     };
     PolicyReport { conditions: updates, pod_counts: PodCounts::default(), awaiting_first_poll: false }
@@ -510,6 +513,7 @@ fn rejected_plan(reason: &'static str, message: String, pods: PodCounts) -> Reco
         unhealthy: None,
         enforced: None,
         mutual_tls: None,
+        effective: None,
         ready: ConditionUpdate::new(
             ConditionStatus::False,
             "NotAccepted",

@@ -25,6 +25,7 @@ use super::{
     apply::{Applier, ApplyError, ApplyOutcome, is_namespace_terminating},
     conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates},
     config_writer::{ConfigWrite, ConfigWriter},
+    effective::effective_condition,
     evict::{self, Evictor},
     live, mesh,
     plan::{self, PlanContext, ReconcilePlan, StaleObject},
@@ -377,7 +378,9 @@ impl Reconciler {
         if report.awaiting_first_poll && is_status_current(info, report.pod_counts) {
             return Ok(RequeueAction::AwaitChange);
         }
-        let result = self.status_writer.write(info, report.pod_counts, &report.conditions).await;
+        let effective = effective_condition(&info.key, report, &self.index);
+        let conditions = ConditionUpdates { effective, ..report.conditions.clone() };
+        let result = self.status_writer.write(info, report.pod_counts, &conditions).await;
         result.map(RequeueAction::from).map_err(ReconcileError::WriteStatus)
     }
 

@@ -53,6 +53,7 @@ async fn reset_clears_partial_reports() {
         unhealthy: None,
         enforced: None,
         mutual_tls: None,
+        effective: None,
         ready: unresolved,
     };
     reconciler.reports.lock().update(
