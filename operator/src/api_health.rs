@@ -33,14 +33,14 @@ const WATCH_START_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The health of the API server and its watches, as seen by this replica.
 #[derive(Debug, Default)]
-pub struct ApiServerHealth {
+pub(crate) struct ApiServerHealth {
     watches: Mutex<WatchRegistry>,
     outage: watch::Sender<ApiOutage>,
 }
 
 /// An outage of the API server or of individual watches that has lasted longer than [`STALE_THRESHOLD`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ApiOutage {
+pub(crate) struct ApiOutage {
     server_unreachable: bool,
     stale_resources: BTreeSet<ResourceName>,
 }
@@ -50,17 +50,17 @@ type ResourceName = Cow<'static, str>;
 
 impl ApiOutage {
     /// Returns `true` if the cache of any of these resources may be stale.
-    pub fn affects(&self, resources: &[&str]) -> bool {
+    pub(crate) fn affects(&self, resources: &[&str]) -> bool {
         self.server_unreachable || resources.iter().any(|kind| self.stale_resources.contains(*kind))
     }
 
     /// Returns `true` if any cache may be stale.
-    pub fn is_any_stale(&self) -> bool {
+    pub(crate) fn is_any_stale(&self) -> bool {
         self.server_unreachable || !self.stale_resources.is_empty()
     }
 
     /// Returns the resources whose watches are failing, whether or not the API server is reachable.
-    pub fn stale_resources(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn stale_resources(&self) -> impl Iterator<Item = &str> {
         self.stale_resources.iter().map(|kind| &**kind)
     }
 }
@@ -82,12 +82,12 @@ pub(crate) struct WatchHealth {
 }
 
 impl ApiServerHealth {
-    pub fn outage(&self) -> ApiOutage {
+    pub(crate) fn outage(&self) -> ApiOutage {
         self.outage.borrow().clone()
     }
 
     /// Subscribes to outages and recoveries.
-    pub fn subscribe(&self) -> watch::Receiver<ApiOutage> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<ApiOutage> {
         self.outage.subscribe()
     }
 

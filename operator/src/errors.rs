@@ -12,7 +12,7 @@ use kube::core::Status;
 use kube_lease_manager::LeaseManagerError;
 
 /// Formats an error and its chain of sources, without repetition.
-pub fn format_error_chain(error: &(dyn Error + 'static)) -> String {
+pub(crate) fn format_error_chain(error: &(dyn Error + 'static)) -> String {
     crds::format_error_chain_with(error, format_error)
 }
 

@@ -1,7 +1,7 @@
 //! The operator has three jobs: the admission [`webhook`], the [`controller`], and the kubectl plugin in
 //! [`command`]. All three are built on the pure function [`inject`].
 
-pub mod api_health;
+mod api_health;
 pub mod certificates;
 pub mod command;
 pub mod controller;

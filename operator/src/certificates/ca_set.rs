@@ -20,7 +20,7 @@ const OLD_CA_RETIRED_AT: &str = "old-ca.retired";
 
 /// The signing CA, plus the CAs that are also trusted during a rotation.
 #[derive(Clone, PartialEq)]
-pub struct CaSet {
+pub(crate) struct CaSet {
     /// The CA that signs new certificates.
     pub current: CertKeyPair,
     /// The incoming CA of a rotation. It is trusted, but does not sign yet.
@@ -31,7 +31,7 @@ pub struct CaSet {
 
 /// A CA that no longer signs. Its private key has been discarded.
 #[derive(Clone, PartialEq)]
-pub struct RetiredCa {
+pub(crate) struct RetiredCa {
     pub certificate: String,
     pub validity: ValidityPeriod,
     /// When the CA was retired, in Unix seconds.
@@ -40,19 +40,24 @@ pub struct RetiredCa {
 
 impl CaSet {
     /// Generates an initial CA whose common name starts with `name_prefix`.
-    pub fn generate(name_prefix: &str, lifetime_secs: i64, now: i64) -> Result<Self, CertError> {
+    pub(crate) fn generate(name_prefix: &str, lifetime_secs: i64, now: i64) -> Result<Self, CertError> {
         let current = CertKeyPair::generate_ca(name_prefix, ValidityPeriod::starting_at(now, lifetime_secs))?;
         Ok(Self { current, next: None, old: None })
     }
 
     /// Returns a copy with a newly generated next CA, which does not sign yet.
-    pub fn with_next(&self, name_prefix: &str, lifetime_secs: i64, now: i64) -> Result<Self, CertError> {
+    pub(crate) fn with_next(
+        &self,
+        name_prefix: &str,
+        lifetime_secs: i64,
+        now: i64,
+    ) -> Result<Self, CertError> {
         let next = CertKeyPair::generate_ca(name_prefix, ValidityPeriod::starting_at(now, lifetime_secs))?;
         Ok(Self { next: Some(next), ..self.clone() })
     }
 
     /// Returns a copy in which the next CA, if any, replaces the current one.
-    pub fn promote_next(&self, now: i64) -> Self {
+    pub(crate) fn promote_next(&self, now: i64) -> Self {
         let Some(next) = &self.next else { return self.clone() };
         let CertKeyPair { certificate, validity: window, .. } = self.current.clone();
         Self {
@@ -62,18 +67,18 @@ impl CaSet {
         }
     }
 
-    pub fn without_old(&self) -> Self {
+    pub(crate) fn without_old(&self) -> Self {
         Self { old: None, ..self.clone() }
     }
 
     /// Returns the PEM bundle of all trusted CAs.
-    pub fn trust_bundle(&self) -> String {
+    pub(crate) fn trust_bundle(&self) -> String {
         let next = self.next.as_ref().map(|next| next.certificate.as_str());
         let old = self.old.as_ref().map(|old| old.certificate.as_str());
         [old, Some(&*self.current.certificate), next].into_iter().flatten().collect()
     }
 
-    pub fn to_secret_data(&self) -> BTreeMap<String, ByteString> {
+    pub(crate) fn to_secret_data(&self) -> BTreeMap<String, ByteString> {
         let mut data = vec![(CA_CERT, self.current.certificate.clone()), (CA_KEY, self.current.key.clone())];
         if let Some(next) = &self.next {
             data.extend([(NEXT_CA_CERT, next.certificate.clone()), (NEXT_CA_KEY, next.key.clone())]);
@@ -85,7 +90,7 @@ impl CaSet {
         data.into_iter().map(|(name, text)| (name.to_owned(), ByteString(text.into_bytes()))).collect()
     }
 
-    pub fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self, CertError> {
+    pub(crate) fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self, CertError> {
         let next = if data.contains_key(NEXT_CA_CERT) {
             Some(CertKeyPair::from_secret_data(data, NEXT_CA_CERT, NEXT_CA_KEY)?)
         } else {

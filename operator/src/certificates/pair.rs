@@ -34,7 +34,7 @@ pub enum CertError {
 
 /// The reason a user-supplied CA cannot be used for signing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ExternalCaError {
+pub(crate) enum ExternalCaError {
     #[error("tls.crt of the identity CA is not a PEM certificate")]
     InvalidCertificate,
     #[error(
@@ -54,30 +54,30 @@ pub enum ExternalCaError {
 
 /// The validity period of a certificate, in Unix seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ValidityPeriod {
+pub(crate) struct ValidityPeriod {
     pub not_before: i64,
     pub not_after: i64,
 }
 
 impl ValidityPeriod {
     /// Returns the period that starts at `now` and lasts `lifetime` seconds.
-    pub fn starting_at(now: i64, lifetime: i64) -> Self {
+    pub(crate) fn starting_at(now: i64, lifetime: i64) -> Self {
         Self { not_before: now, not_after: now.saturating_add(lifetime) }
     }
 
-    pub fn contains(self, now: i64) -> bool {
+    pub(crate) fn contains(self, now: i64) -> bool {
         (self.not_before..self.not_after).contains(&now)
     }
 
     /// Returns the time at which two thirds of the period have elapsed.
-    pub fn renewal_time(self) -> i64 {
+    pub(crate) fn renewal_time(self) -> i64 {
         self.not_before + (self.not_after - self.not_before) / 3 * 2
     }
 }
 
 /// A PEM certificate and its PEM private key.
 #[derive(Clone, PartialEq)]
-pub struct CertKeyPair {
+pub(crate) struct CertKeyPair {
     pub certificate: String,
     pub(crate) key: String,
     pub validity: ValidityPeriod,
@@ -88,7 +88,7 @@ pub struct CertKeyPair {
 
 impl CertKeyPair {
     /// Generates a self-signed CA that can sign only leaves. Its common name starts with `name_prefix`.
-    pub fn generate_ca(name_prefix: &str, validity: ValidityPeriod) -> Result<Self, CertError> {
+    pub(crate) fn generate_ca(name_prefix: &str, validity: ValidityPeriod) -> Result<Self, CertError> {
         let key = KeyPair::generate()?;
         let mut parameters = base_cert_params(validity);
         // CAs that are trusted at the same time need distinct names, or a verifier may pick the wrong one.
@@ -102,7 +102,7 @@ impl CertKeyPair {
     }
 
     /// Parses and validates a user-supplied CA. If `certificate` is a chain, only its first entry is used.
-    pub fn from_external_ca(certificate: &str, key: &str, now: i64) -> Result<Self, ExternalCaError> {
+    pub(crate) fn from_external_ca(certificate: &str, key: &str, now: i64) -> Result<Self, ExternalCaError> {
         const PEM_END_MARKER: &str = "-----END CERTIFICATE-----";
         let end = certificate.find(PEM_END_MARKER).ok_or(ExternalCaError::InvalidCertificate)?
             + PEM_END_MARKER.len();
@@ -125,7 +125,11 @@ impl CertKeyPair {
     }
 
     /// Issues a server certificate from this CA. It expires no later than the CA.
-    pub fn issue_server_cert(&self, names: &[String], validity: ValidityPeriod) -> Result<Self, CertError> {
+    pub(crate) fn issue_server_cert(
+        &self,
+        names: &[String],
+        validity: ValidityPeriod,
+    ) -> Result<Self, CertError> {
         let key = KeyPair::generate()?;
         let not_after = validity.not_after.min(self.validity.not_after);
         let mut parameters = base_cert_params(ValidityPeriod { not_after, ..validity });
@@ -141,7 +145,7 @@ impl CertKeyPair {
     }
 
     /// Returns an [`Issuer`] that signs with this CA.
-    pub fn issuer(&self) -> Result<Issuer<'static, KeyPair>, CertError> {
+    pub(crate) fn issuer(&self) -> Result<Issuer<'static, KeyPair>, CertError> {
         Ok(Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?)
     }
 

@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        certificates::{ServingCert, WebhookCertLifetimes, WebhookCerts},
+        certificates::{ServingCert, WebhookCertLifetimes, webhook_certs::WebhookCerts},
         server::{self, ServerLimits},
     };
 

@@ -83,7 +83,7 @@ impl ServingCert {
 
     /// Registers the expiry gauge. An expiry in the near future means that renewal has been failing for a
     /// long time.
-    pub fn register_metrics(&self, registry: &mut Registry) {
+    pub(crate) fn register_metrics(&self, registry: &mut Registry) {
         SERVING_CERT_EXPIRY.register(registry, self.expiry_gauge.clone());
     }
 
@@ -136,7 +136,7 @@ fn load_secret(serving: &ServingCert, secret: &Secret) -> Result<(), ServingCert
 }
 
 /// Periodically reloads `tls.crt` and `tls.key` from `directory`. Never returns.
-pub async fn watch_cert_directory(directory: &Path, serving: &ServingCert) {
+pub(crate) async fn watch_cert_directory(directory: &Path, serving: &ServingCert) {
     loop {
         if let Err(error) = load_directory(directory, serving).await {
             warn!(
@@ -160,7 +160,7 @@ async fn load_directory(directory: &Path, serving: &ServingCert) -> Result<(), S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::{WebhookCertLifetimes, WebhookCerts};
+    use crate::certificates::{WebhookCertLifetimes, webhook_certs::WebhookCerts};
 
     fn generate_cert_and_key() -> (Vec<u8>, Vec<u8>) {
         let lifetimes = WebhookCertLifetimes { ca_secs: 3_000, leaf_secs: 300 };

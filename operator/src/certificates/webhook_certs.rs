@@ -39,7 +39,7 @@ impl WebhookCertLifetimes {
 
 /// The CAs and the serving certificate stored in the webhook's Secret.
 #[derive(Clone, PartialEq)]
-pub struct WebhookCerts {
+pub(crate) struct WebhookCerts {
     pub cas: CaSet,
     /// The serving certificate. Just after a rotation, a replica may still be serving one from the old CA.
     pub leaf: CertKeyPair,
@@ -47,19 +47,23 @@ pub struct WebhookCerts {
 
 impl WebhookCerts {
     /// Generates a new CA and a leaf signed by it.
-    pub fn generate(names: &[String], lifetimes: WebhookCertLifetimes, now: i64) -> Result<Self, CertError> {
+    pub(crate) fn generate(
+        names: &[String],
+        lifetimes: WebhookCertLifetimes,
+        now: i64,
+    ) -> Result<Self, CertError> {
         let cas = CaSet::generate(CA_NAME_PREFIX, lifetimes.ca_secs, now)?;
         Self::issue_leaf(cas, names, lifetimes, now)
     }
 
     /// Returns a copy with a newly generated next CA, which does not sign yet.
-    pub fn with_next_ca(&self, lifetimes: WebhookCertLifetimes, now: i64) -> Result<Self, CertError> {
+    pub(crate) fn with_next_ca(&self, lifetimes: WebhookCertLifetimes, now: i64) -> Result<Self, CertError> {
         let cas = self.cas.with_next(CA_NAME_PREFIX, lifetimes.ca_secs, now)?;
         Ok(Self { cas, leaf: self.leaf.clone() })
     }
 
     /// Returns a copy with a newly issued leaf.
-    pub fn with_new_leaf(
+    pub(crate) fn with_new_leaf(
         &self,
         names: &[String],
         lifetimes: WebhookCertLifetimes,
@@ -70,7 +74,7 @@ impl WebhookCerts {
 
     /// Promotes the next CA and issues a leaf from it. The previous CA stays trusted for replicas that still
     /// serve its leaf.
-    pub fn promote_next_ca(
+    pub(crate) fn promote_next_ca(
         &self,
         names: &[String],
         lifetimes: WebhookCertLifetimes,
@@ -79,24 +83,24 @@ impl WebhookCerts {
         Self::issue_leaf(self.cas.promote_next(now), names, lifetimes, now)
     }
 
-    pub fn without_old_ca(&self) -> Self {
+    pub(crate) fn without_old_ca(&self) -> Self {
         Self { cas: self.cas.without_old(), leaf: self.leaf.clone() }
     }
 
     /// Returns `true` if the leaf was issued by the current CA and covers all of `names`.
-    pub fn leaf_matches(&self, names: &[String]) -> bool {
+    pub(crate) fn leaf_matches(&self, names: &[String]) -> bool {
         self.leaf.issuer == self.cas.current.subject
             && names.iter().all(|name| self.leaf.dns_names.contains(name))
     }
 
-    pub fn to_secret_data(&self) -> BTreeMap<String, ByteString> {
+    pub(crate) fn to_secret_data(&self) -> BTreeMap<String, ByteString> {
         let leaf = [(LEAF_CERT, &self.leaf.certificate), (LEAF_KEY, &self.leaf.key)];
         let mut data = self.cas.to_secret_data();
         data.extend(leaf.map(|(name, text)| (name.to_owned(), ByteString(text.clone().into_bytes()))));
         data
     }
 
-    pub fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self, CertError> {
+    pub(crate) fn from_secret_data(data: &BTreeMap<String, ByteString>) -> Result<Self, CertError> {
         Ok(Self {
             cas: CaSet::from_secret_data(data)?,
             leaf: CertKeyPair::from_secret_data(data, LEAF_CERT, LEAF_KEY)?,

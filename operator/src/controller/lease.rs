@@ -44,7 +44,7 @@ enum LeaseError {
 }
 
 /// Adapts a client configuration for Lease requests: short timeouts and no retries.
-pub fn with_lease_timeouts(mut config: Config) -> Config {
+pub(crate) fn with_lease_timeouts(mut config: Config) -> Config {
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.read_timeout = Some(RESPONSE_TIMEOUT);
     config.write_timeout = Some(RESPONSE_TIMEOUT);

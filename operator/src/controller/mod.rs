@@ -89,7 +89,7 @@ use sweep::GarbageCollector;
 use crate::{errors::format_error_chain, index::Index};
 
 /// Field manager for the controller's server-side apply requests.
-pub const FIELD_MANAGER: &str = "sidecar-operator";
+pub(crate) const FIELD_MANAGER: &str = "sidecar-operator";
 
 /// Delay before a job starts, so that one job handles a burst of changes.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(100);

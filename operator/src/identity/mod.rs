@@ -25,8 +25,11 @@ pub use handler::{IssuerState, router};
 pub use manager::IdentityCaManager;
 pub(crate) use metrics::DESCRIPTORS;
 pub use metrics::IssuerMetrics;
-pub use plan::{IdentityLifetimes, InvalidLifetimesError};
-pub use signer::{CertSubject, IdentitySigner, LoadCaError, SignError};
+pub use plan::IdentityLifetimes;
+pub(crate) use plan::InvalidLifetimesError;
+#[cfg(test)]
+pub(crate) use signer::CertSubject;
+pub use signer::IdentitySigner;
 
 /// Service port on which sidecars request identity certificates.
 const ISSUER_PORT: u16 = 8443;
@@ -54,7 +57,7 @@ impl IdentitySettings {
     }
 
     /// Tells sidecars to use the relay, which is exposed by the same Service as the certificate issuer.
-    pub fn with_relay(self) -> Self {
+    pub(crate) fn with_relay(self) -> Self {
         let host = self.issuer_url.strip_suffix(&ISSUER_PORT.to_string());
         Self { relay_url: host.map(|host| format!("{host}{RELAY_PORT}")), ..self }
     }

@@ -28,7 +28,7 @@ use crate::certificates::{
 /// An error signing a certificate. It is either transient or needs an administrator; the client cannot fix
 /// it.
 #[derive(Debug, thiserror::Error)]
-pub enum SignError {
+pub(crate) enum SignError {
     #[error("the operator has no CA yet: try again in a few seconds")]
     CaUnavailable,
     #[error("the operator has been unable to read its CA for too long: see its log for the reason")]
@@ -41,7 +41,7 @@ pub enum SignError {
 
 /// An error loading a CA into the signer. The previous CA stays in use.
 #[derive(Debug, thiserror::Error)]
-pub enum LoadCaError {
+pub(crate) enum LoadCaError {
     #[error(transparent)]
     Cert(#[from] CertError),
     #[error(transparent)]
@@ -52,7 +52,7 @@ pub enum LoadCaError {
 
 /// The workload that an identity certificate is issued to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CertSubject {
+pub(crate) struct CertSubject {
     pub namespace: String,
     pub service_account: String,
     /// The policy that injected the pod. It determines the certificate's DNS name.
@@ -153,7 +153,7 @@ impl IdentitySigner {
     }
 
     /// Issues a PEM certificate for `key`. It expires no later than the CA.
-    pub fn sign(
+    pub(crate) fn sign(
         &self,
         subject: &CertSubject,
         key: &impl PublicKeyData,

@@ -22,7 +22,7 @@ impl ObjectKey {
         Self { namespace: namespace.into(), name: name.into() }
     }
 
-    pub fn from_object(object: &impl Resource) -> Self {
+    pub(crate) fn from_object(object: &impl Resource) -> Self {
         let metadata = object.meta();
         Self::new(metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())
     }
@@ -179,7 +179,7 @@ impl<T> WatchCache<T> {
     }
 
     /// Returns a number that changes whenever an entry in the namespace does, or 0 if the namespace is empty.
-    pub fn revision(&self, namespace: &str) -> u64 {
+    pub(crate) fn revision(&self, namespace: &str) -> u64 {
         self.read().revisions.get(namespace).copied().unwrap_or_default()
     }
 
@@ -188,11 +188,11 @@ impl<T> WatchCache<T> {
         self.read().objects.keys().cloned().collect()
     }
 
-    pub fn has_any_in(&self, namespace: &str) -> bool {
+    pub(crate) fn has_any_in(&self, namespace: &str) -> bool {
         self.read().objects.contains_key(namespace)
     }
 
-    pub fn count_in(&self, namespace: &str) -> usize {
+    pub(crate) fn count_in(&self, namespace: &str) -> usize {
         self.read().objects.get(namespace).map_or(0, HashMap::len)
     }
 
@@ -202,7 +202,7 @@ impl<T> WatchCache<T> {
     }
 
     /// Returns all values in a namespace, in arbitrary order.
-    pub fn values_in(&self, namespace: &str) -> Vec<Arc<T>> {
+    pub(crate) fn values_in(&self, namespace: &str) -> Vec<Arc<T>> {
         self.read()
             .objects
             .get(namespace)
@@ -211,20 +211,20 @@ impl<T> WatchCache<T> {
     }
 
     /// Returns all names and values in a namespace, in arbitrary order.
-    pub fn entries_in(&self, namespace: &str) -> Vec<(String, Arc<T>)> {
+    pub(crate) fn entries_in(&self, namespace: &str) -> Vec<(String, Arc<T>)> {
         let inner = self.read();
         let objects = inner.objects.get(namespace).into_iter().flatten();
         objects.map(|(name, value)| (name.clone(), Arc::clone(value))).collect()
     }
 
     /// Returns all keys and values, in arbitrary order.
-    pub fn entries(&self) -> Vec<(ObjectKey, Arc<T>)> {
+    pub(crate) fn entries(&self) -> Vec<(ObjectKey, Arc<T>)> {
         self.entries_where(|_| true)
     }
 
     /// Like [`Self::entries`], but copies only the entries that satisfy `predicate`. The cache is locked in the
     /// meantime, so `predicate` must not use it.
-    pub fn entries_where(&self, predicate: impl Fn(&T) -> bool) -> Vec<(ObjectKey, Arc<T>)> {
+    pub(crate) fn entries_where(&self, predicate: impl Fn(&T) -> bool) -> Vec<(ObjectKey, Arc<T>)> {
         let inner = self.read();
         inner
             .objects
@@ -237,12 +237,12 @@ impl<T> WatchCache<T> {
     }
 
     /// Returns `true` once the initial list is complete.
-    pub fn is_synced(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         *self.synced.borrow()
     }
 
     /// Waits until the initial list is complete.
-    pub async fn wait_until_synced(&self) {
+    pub(crate) async fn wait_until_synced(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.synced.subscribe().wait_for(|synced| *synced).await;
     }

@@ -18,7 +18,7 @@ use crate::inject::cluster::ClusterInfo;
 impl Index {
     /// Requeues the changed policies. If a policy's pod selection changed, requeues all policies in its
     /// namespace, because any pod there may now match a different one.
-    pub fn on_policies_changed(&self, changes: &[CacheChange<PolicyInfo>]) {
+    pub(crate) fn on_policies_changed(&self, changes: &[CacheChange<PolicyInfo>]) {
         for change in changes {
             self.work_queue.enqueue([change.key.clone()]);
             self.work_queue.enqueue(self.combined_policies_containing(&change.key));
@@ -48,7 +48,7 @@ impl Index {
 
     /// Requeues the affected policies in every namespace that has pods. Also requeues each changed cluster
     /// policy itself, because its status aggregates all namespaces.
-    pub fn on_cluster_policies_changed(&self, changes: &[CacheChange<ClusterPolicyInfo>]) {
+    pub(crate) fn on_cluster_policies_changed(&self, changes: &[CacheChange<ClusterPolicyInfo>]) {
         let is_edit = |change: &&CacheChange<ClusterPolicyInfo>| {
             !change.before.iter().zip(&change.after).any(|(before, after)| before.is_equivalent(after))
         };
@@ -80,7 +80,7 @@ impl Index {
         self.work_queue.request_route_sync_if(!changes.is_empty());
     }
 
-    pub fn on_services_changed(&self, changes: &[CacheChange<ServiceInfo>]) {
+    pub(crate) fn on_services_changed(&self, changes: &[CacheChange<ServiceInfo>]) {
         let changed: BTreeSet<ObjectKey> = changes.iter().map(|change| change.key.clone()).collect();
         let mut services = self.services_routing_to(|service| changed.contains(service));
         services.extend(changed);
@@ -101,7 +101,7 @@ impl Index {
         );
     }
 
-    pub fn on_namespaces_changed(&self, changes: &[CacheChange<NamespaceInfo>]) {
+    pub(crate) fn on_namespaces_changed(&self, changes: &[CacheChange<NamespaceInfo>]) {
         self.update_id_ranges(changes);
         for change in changes {
             let name = &change.key.name;
@@ -142,7 +142,7 @@ impl Index {
     }
 
     /// Requeues the policies that the changed pods were injected with or are matched by.
-    pub fn on_pods_changed(&self, changes: &[CacheChange<PodInfo>]) {
+    pub(crate) fn on_pods_changed(&self, changes: &[CacheChange<PodInfo>]) {
         self.work_queue.enqueue(self.apply_pod_changes(changes));
         let mut added: HashMap<&str, usize> = HashMap::new();
         for CacheChange { key, before, after } in changes {
@@ -163,7 +163,7 @@ impl Index {
 
     /// Updates the set of nodes without native sidecar support. A pod that could be scheduled on such a node
     /// must not get a native sidecar.
-    pub fn on_nodes_changed(&self) {
+    pub(crate) fn on_nodes_changed(&self) {
         let nodes = self.nodes.entries().into_iter();
         let older_nodes = nodes.filter_map(|(_, node)| match &*node {
             NodeInfo::LegacyKubelet(labels) => Some(labels.clone()),
@@ -181,7 +181,7 @@ impl Index {
 
     /// Updates the quotas and LimitRanges used for injection. Nothing is requeued, because they affect only
     /// new pods.
-    pub fn on_limits_changed(&self) {
+    pub(crate) fn on_limits_changed(&self) {
         self.cluster.rcu(|before| {
             let quotas = self.cpu_quotas.entries().into_iter().map(|(quota, info)| (quota.namespace, info));
             let ranges =
@@ -190,7 +190,7 @@ impl Index {
         });
     }
 
-    pub fn on_owned_objects_changed(&self, changes: &[CacheChange<OwnedObjectInfo>]) {
+    pub(crate) fn on_owned_objects_changed(&self, changes: &[CacheChange<OwnedObjectInfo>]) {
         for change in changes {
             let versions = [&change.before, &change.after];
             self.work_queue.enqueue(versions.into_iter().flatten().map(|info| info.policy.clone()));
@@ -210,7 +210,7 @@ impl Index {
     }
 
     /// Requeues all work. Called when this replica becomes the leader.
-    pub fn requeue_all(&self) {
+    pub(crate) fn requeue_all(&self) {
         self.work_queue.enqueue(self.policies_where(|_| true));
         // Requeue the cluster policies explicitly. Otherwise a cluster policy without pods would never get
         // its status updated.

@@ -18,7 +18,7 @@ pub struct MetadataMap(Arc<BTreeMap<String, String>>);
 
 /// Deduplicates the [`MetadataMap`]s of cached pods.
 #[derive(Default)]
-pub struct MetadataInterner(Mutex<InternerState>);
+pub(crate) struct MetadataInterner(Mutex<InternerState>);
 
 #[derive(Default)]
 struct InternerState {

@@ -24,7 +24,7 @@ use crate::inject::{
 /// The policies that defined a ConfigMap's mesh, and its selection of Services.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct MeshSelection {
+pub(crate) struct MeshSelection {
     /// The first of the policies. Older operators record no `sources`.
     policy: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -31,30 +31,30 @@ mod watch_loop;
 mod watches;
 mod work_queue;
 
-pub use cache::{CacheChange, ObjectKey, WatchCache};
-pub use intern::MetadataMap;
-pub use lenient::{MaybeParsed, UnparsablePolicy};
-pub use mesh::MeshSelection;
-pub(crate) use mesh::{EffectiveMesh, MeshBlock, applied_mesh_blocks};
-pub use objects::{
-    CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo,
-    ServicePortInfo,
+pub(crate) use cache::CacheChange;
+pub use cache::ObjectKey;
+pub(crate) use intern::MetadataMap;
+pub(crate) use lenient::MaybeParsed;
+pub(crate) use mesh::{EffectiveMesh, MeshBlock, MeshSelection, applied_mesh_blocks};
+pub use objects::PodInfo;
+pub(crate) use objects::{
+    CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, ServiceInfo, ServicePortInfo,
 };
-pub use owned::OwnedKind;
 pub(crate) use owned::{
-    Digest, config_map_digest, config_versions, role_binding_digest, role_digest, service_digest,
+    Digest, OwnedKind, config_map_digest, config_versions, role_binding_digest, role_digest, service_digest,
 };
-pub use policy_info::{ClusterPolicyInfo, PolicyInfo};
-pub use reports::{ConfigSyncState, SidecarReports, SidecarSyncStatus};
-pub use routes::{
+pub(crate) use policy_info::PolicyInfo;
+pub(crate) use reports::{ConfigSyncState, SidecarReports, SidecarSyncStatus};
+pub(crate) use routes::{
     BackendRef, CONTROLLER_NAME, ParentRef, ParentStatus, RouteId, RouteInfo, RouteKind, RouteObject,
     RouteRule,
 };
-pub(crate) use slices::HEADLESS_LABEL;
-pub use slices::SlicePorts;
-pub use source::KubePolicySource;
+pub(crate) use slices::{HEADLESS_LABEL, SlicePorts};
+pub(crate) use source::KubePolicySource;
 pub use store::Index;
 pub(crate) use store::{StaleConfigMap, depends_on_policy};
 pub(crate) use watch_loop::run_watch;
 pub use watches::index_watches;
 pub(crate) use watches::{UNFINISHED_PODS_SELECTOR, managed_objects_config};
+#[cfg(test)]
+pub(crate) use {objects::OwnedObjectInfo, policy_info::ClusterPolicyInfo};

@@ -25,7 +25,7 @@ use super::{
     owned::{self, Digest},
 };
 use crate::inject::{self, openshift::IdRanges};
-pub use crate::inject::{
+pub(crate) use crate::inject::{
     limit_range::LimitRange as LimitRangeInfo,
     quota::CpuQuota as CpuQuotaInfo,
     services::{ServiceInfo, ServicePortInfo},
@@ -44,14 +44,14 @@ const NATIVE_SIDECARS_MIN_MINOR: u32 = 29;
 /// A cached Namespace: its labels, which cluster policies select on, the namespaces that may use its
 /// Services, and its ID ranges on OpenShift.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NamespaceInfo {
+pub(crate) struct NamespaceInfo {
     export_to: BTreeSet<String>,
     pub labels: BTreeMap<String, String>,
     pub id_ranges: Option<IdRanges>,
 }
 
 impl NamespaceInfo {
-    pub fn parse(namespace: PartialObjectMeta<Namespace>) -> Option<Self> {
+    pub(crate) fn parse(namespace: PartialObjectMeta<Namespace>) -> Option<Self> {
         let ObjectMeta { annotations, labels, .. } = namespace.metadata;
         let annotations = annotations.unwrap_or_default();
         let export_to = annotations.get(annotations::EXPORT_TO).map_or("", String::as_str);
@@ -63,17 +63,17 @@ impl NamespaceInfo {
     }
 
     /// Parses the value of the export annotation: a comma-separated list of namespaces, or `*`.
-    pub fn from_export_annotation(value: &str) -> Self {
+    pub(crate) fn from_export_annotation(value: &str) -> Self {
         let names = value.split(',').map(str::trim).filter(|name| !name.is_empty());
         Self { export_to: names.map(str::to_owned).collect(), ..Self::default() }
     }
 
-    pub fn exports_to(&self, namespace: &str) -> bool {
+    pub(crate) fn exports_to(&self, namespace: &str) -> bool {
         self.export_to.contains("*") || self.export_to.contains(namespace)
     }
 
     /// Returns `true` if the namespace enables injection by default for its pods.
-    pub fn is_injection_enabled(&self) -> bool {
+    pub(crate) fn is_injection_enabled(&self) -> bool {
         self.labels.get(labels::INJECT).is_some_and(|value| value == labels::INJECT_ENABLED)
     }
 }
@@ -137,26 +137,26 @@ impl PodInfo {
     }
 
     /// Deduplicates the pod's labels and annotations against those of other pods.
-    pub fn interned(self, interner: &MetadataInterner) -> Self {
+    pub(crate) fn interned(self, interner: &MetadataInterner) -> Self {
         Self { labels: interner.intern(self.labels), annotations: interner.intern(self.annotations), ..self }
     }
 
     /// Returns the hash of the pod's template revision, or an empty string if it has none.
-    pub fn template_revision(&self) -> &str {
+    pub(crate) fn template_revision(&self) -> &str {
         REVISION_LABELS.iter().find_map(|label| self.labels.get(*label)).map_or("", String::as_str)
     }
 
     /// Returns the name of the policy that the pod was injected with.
-    pub fn injected_policy(&self) -> Option<&str> {
+    pub(crate) fn injected_policy(&self) -> Option<&str> {
         self.annotation(annotations::INJECTED_POLICY)
     }
 
     /// Returns the pod's ServiceAccount. The webhook records it, so it is known only for injected pods.
-    pub fn service_account(&self) -> Option<&str> {
+    pub(crate) fn service_account(&self) -> Option<&str> {
         self.annotation(annotations::SERVICE_ACCOUNT)
     }
 
-    pub fn sidecar_template_hash(&self) -> Option<&str> {
+    pub(crate) fn sidecar_template_hash(&self) -> Option<&str> {
         self.annotation(annotations::SIDECAR_TEMPLATE_HASH)
     }
 
@@ -167,7 +167,7 @@ impl PodInfo {
 
 /// Whether a node's kubelet supports native sidecars.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NodeInfo {
+pub(crate) enum NodeInfo {
     /// The kubelet supports native sidecars.
     SupportsNativeSidecars,
     /// The kubelet is too old for native sidecars. Pods that can run on a node with these labels get a
@@ -178,7 +178,7 @@ pub enum NodeInfo {
 impl NodeInfo {
     /// Returns `None` for Windows and virtual-kubelet nodes, which never run injected pods, and for nodes
     /// with an unparsable version.
-    pub fn parse(node: Node) -> Option<Self> {
+    pub(crate) fn parse(node: Node) -> Option<Self> {
         let labels = node.metadata.labels.unwrap_or_default();
         let has_label = |name: &str, value: &str| labels.get(name).is_some_and(|actual| actual == value);
         if has_label("type", "virtual-kubelet") || has_label("kubernetes.io/os", "windows") {
@@ -205,7 +205,7 @@ fn supports_native_sidecars(version: &str) -> Option<bool> {
 
 /// A cached object that the controller applied, identified by its labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnedObjectInfo {
+pub(crate) struct OwnedObjectInfo {
     /// The policy that the object belongs to.
     pub policy: ObjectKey,
     pub uid: String,
@@ -221,7 +221,7 @@ pub struct OwnedObjectInfo {
 }
 
 impl OwnedObjectInfo {
-    pub fn from_config_map(object: ConfigMap) -> Option<Self> {
+    pub(crate) fn from_config_map(object: ConfigMap) -> Option<Self> {
         let digest = owned::config_map_digest(&object);
         let bundle = object.data.as_ref().and_then(|data| data.get(IDENTITY_BUNDLE));
         let identity_bundle = bundle.map(|bundle| owned::bundle_digest(bundle));
@@ -236,17 +236,17 @@ impl OwnedObjectInfo {
         })
     }
 
-    pub fn from_service(object: Service) -> Option<Self> {
+    pub(crate) fn from_service(object: Service) -> Option<Self> {
         let digest = owned::service_digest(&object);
         Self::new(object.metadata, digest)
     }
 
-    pub fn from_role(object: Role) -> Option<Self> {
+    pub(crate) fn from_role(object: Role) -> Option<Self> {
         let digest = owned::role_digest(&object);
         Self::new(object.metadata, digest)
     }
 
-    pub fn from_role_binding(object: RoleBinding) -> Option<Self> {
+    pub(crate) fn from_role_binding(object: RoleBinding) -> Option<Self> {
         let digest = owned::role_binding_digest(&object);
         Self::new(object.metadata, digest)
     }

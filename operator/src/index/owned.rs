@@ -24,7 +24,7 @@ pub(crate) type Digest = [u8; 32];
 /// A kind of object that the controller applies. Variants are in apply order, so an object exists before the
 /// RBAC rules that refer to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum OwnedKind {
+pub(crate) enum OwnedKind {
     ConfigMap,
     Service,
     Role,
@@ -32,7 +32,7 @@ pub enum OwnedKind {
 }
 
 impl OwnedKind {
-    pub const ALL: [Self; 4] = [Self::ConfigMap, Self::Service, Self::Role, Self::RoleBinding];
+    pub(crate) const ALL: [Self; 4] = [Self::ConfigMap, Self::Service, Self::Role, Self::RoleBinding];
 }
 
 impl fmt::Display for OwnedKind {

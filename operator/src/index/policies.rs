@@ -101,7 +101,7 @@ impl Index {
     }
 
     /// Returns the keys of `main` and of every merged policy based on it.
-    pub fn policies_based_on(&self, main: &ObjectKey) -> Vec<ObjectKey> {
+    pub(crate) fn policies_based_on(&self, main: &ObjectKey) -> Vec<ObjectKey> {
         let by_policy = self.pods_by_policy(&main.namespace);
         let combinations = by_policy
             .combined_policy_names()
@@ -119,7 +119,7 @@ impl Index {
 
     /// Returns a policy as the user wrote it, without defaults. If `key` refers to a cluster policy as
     /// applied in one namespace, returns the ClusterSidecarPolicy itself.
-    pub fn policy_as_written(&self, key: &ObjectKey) -> Option<Arc<PolicyInfo>> {
+    pub(crate) fn policy_as_written(&self, key: &ObjectKey) -> Option<Arc<PolicyInfo>> {
         let main = names::first_policy_name(&key.name);
         let Some(name) = names::strip_cluster_prefix(main) else {
             return self.policies.get(&ObjectKey::new(&key.namespace, main));
@@ -130,7 +130,7 @@ impl Index {
 
     /// Returns the policies available to a namespace's pods, with a placeholder for each one that this
     /// release cannot parse.
-    pub fn effective_policies(&self, namespace: &str) -> PolicyList {
+    pub(crate) fn effective_policies(&self, namespace: &str) -> PolicyList {
         self.effective_policy_cache.get_or_compute(namespace, self.policy_revisions(namespace), || {
             let infos = self.policies.values_in(namespace);
             let namespaced = infos.iter().filter_map(|info| info.policy_or_placeholder().cloned());

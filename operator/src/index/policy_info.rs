@@ -67,13 +67,17 @@ impl PolicyInfo {
     }
 
     /// Returns a copy that holds the effective `policy` instead of the original.
-    pub fn with_policy(&self, policy: Arc<SidecarPolicy>) -> Self {
+    pub(crate) fn with_policy(&self, policy: Arc<SidecarPolicy>) -> Self {
         let services = referenced_services(&policy, &self.key.namespace);
         Self { policy: Ok(policy), referenced_services: services, ..self.clone() }
     }
 
     /// Creates the entry for several policies that were merged into one.
-    pub fn from_combined_policy(key: ObjectKey, policy: SidecarPolicy, parts: CombinedPolicySources) -> Self {
+    pub(crate) fn from_combined_policy(
+        key: ObjectKey,
+        policy: SidecarPolicy,
+        parts: CombinedPolicySources,
+    ) -> Self {
         let services = referenced_services(&policy, &key.namespace);
         let uid = policy.metadata.uid.clone();
         let generation = policy.metadata.generation;
@@ -89,7 +93,7 @@ impl PolicyInfo {
     }
 
     /// Returns `false` if this entry merges several policies and one of them has been deleted.
-    pub fn has_all_source_policies(&self) -> bool {
+    pub(crate) fn has_all_source_policies(&self) -> bool {
         self.combined_sources.as_ref().is_none_or(|parts| parts.deleted_policies.is_empty())
     }
 
@@ -98,7 +102,7 @@ impl PolicyInfo {
     }
 
     /// Returns `true` if both policies select the same pods with the same precedence.
-    pub fn has_same_selection(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_selection(&self, other: &Self) -> bool {
         match (&self.policy, &other.policy) {
             (Ok(policy), Ok(other)) => select::selects_identically(policy, other),
             (Err(_), Err(_)) => self.uid == other.uid,
@@ -109,7 +113,7 @@ impl PolicyInfo {
 
 /// A cached cluster policy, which may be one that this release cannot parse.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ClusterPolicyInfo {
+pub(crate) struct ClusterPolicyInfo {
     uid: String,
     generation: i64,
     policy: Result<Arc<SidecarPolicy>, String>,
@@ -124,7 +128,7 @@ pub struct ClusterPolicyInfo {
 }
 
 impl ClusterPolicyInfo {
-    pub fn parse(object: MaybeParsed<ClusterSidecarPolicy>) -> Option<Self> {
+    pub(crate) fn parse(object: MaybeParsed<ClusterSidecarPolicy>) -> Option<Self> {
         let base = |metadata: &ObjectMeta, policy| Self {
             uid: metadata.uid.clone().unwrap_or_default(),
             generation: metadata.generation.unwrap_or_default(),
@@ -159,7 +163,7 @@ impl ClusterPolicyInfo {
 
     /// Keeps the defaults of the `previous` version if some of the new ones failed to parse.
     #[must_use]
-    pub fn keep_previous_defaults_if_invalid(mut self, previous: Option<&Self>) -> Self {
+    pub(crate) fn keep_previous_defaults_if_invalid(mut self, previous: Option<&Self>) -> Self {
         if let Some(previous) =
             previous.filter(|previous| self.has_invalid_defaults && previous.uid == self.uid)
         {
@@ -173,17 +177,17 @@ impl ClusterPolicyInfo {
         self.policy().or(self.selector_placeholder.as_ref())
     }
 
-    pub fn policy(&self) -> Option<&Arc<SidecarPolicy>> {
+    pub(crate) fn policy(&self) -> Option<&Arc<SidecarPolicy>> {
         self.policy.as_ref().ok()
     }
 
     /// Returns the defaults for listener fields that are left unset.
-    pub fn defaults(&self) -> Option<&HttpDefaults> {
+    pub(crate) fn defaults(&self) -> Option<&HttpDefaults> {
         self.defaults.as_ref()
     }
 
     /// Returns `true` if the policy provides defaults but no sidecar features. Such a policy matches no pods.
-    pub fn is_defaults_only(&self) -> bool {
+    pub(crate) fn is_defaults_only(&self) -> bool {
         let is_empty = |policy: &Arc<SidecarPolicy>| {
             let spec = &policy.spec;
             spec.listeners().next().is_none()
@@ -197,18 +201,18 @@ impl ClusterPolicyInfo {
 
     /// Returns `true` if both have the same UID, generation and rollout status. Other status fields are
     /// ignored.
-    pub fn is_equivalent(&self, other: &Self) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         let rollout = |info: &Self| info.policy()?.status.as_ref()?.rollout.clone();
         (&self.uid, self.generation) == (&other.uid, other.generation) && rollout(self) == rollout(other)
     }
 
-    pub fn selects_namespace(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn selects_namespace(&self, labels: &BTreeMap<String, String>) -> bool {
         select::selector_matches(&self.namespace_selector, labels)
     }
 
     /// Returns this cluster policy as it applies in the namespace of `key`. If that namespace is empty, the
     /// result represents the ClusterSidecarPolicy object itself, which holds the status.
-    pub fn to_policy_info(&self, key: ObjectKey) -> PolicyInfo {
+    pub(crate) fn to_policy_info(&self, key: ObjectKey) -> PolicyInfo {
         let services = self
             .policy
             .as_deref()

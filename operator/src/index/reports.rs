@@ -8,7 +8,7 @@ use crate::sidecars::{DesiredConfig, SidecarMesh, SidecarProblem};
 
 /// The reports of one policy's sidecars on whether they run the desired configuration.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SidecarReports {
+pub(crate) struct SidecarReports {
     pub desired: DesiredConfig,
     /// The status of each sidecar, keyed by pod UID.
     pub by_pod: HashMap<String, SidecarSyncStatus>,
@@ -52,7 +52,7 @@ impl SidecarReports {
 
 /// The last known status of one sidecar.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SidecarSyncStatus {
+pub(crate) struct SidecarSyncStatus {
     pub pod: String,
     pub state: ConfigSyncState,
     /// A problem that the sidecar reports about itself.
@@ -66,7 +66,7 @@ pub struct SidecarSyncStatus {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ConfigSyncState {
+pub(crate) enum ConfigSyncState {
     Current,
     /// The sidecar rejected the configuration for this reason.
     Rejected(String),

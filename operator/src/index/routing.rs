@@ -15,7 +15,7 @@ use super::{
 
 impl Index {
     /// Returns the cache for routes of this kind.
-    pub fn routes(&self, kind: RouteKind) -> &WatchCache<RouteInfo> {
+    pub(crate) fn routes(&self, kind: RouteKind) -> &WatchCache<RouteInfo> {
         match kind {
             RouteKind::Http => &self.http_routes,
             RouteKind::Grpc => &self.grpc_routes,
@@ -23,7 +23,7 @@ impl Index {
     }
 
     /// Returns all routes in a namespace, in arbitrary order.
-    pub fn routes_in(&self, namespace: &str) -> impl Iterator<Item = Arc<RouteInfo>> {
+    pub(crate) fn routes_in(&self, namespace: &str) -> impl Iterator<Item = Arc<RouteInfo>> {
         let kinds = [RouteKind::Http, RouteKind::Grpc];
         kinds.into_iter().flat_map(|kind| self.routes(kind).values_in(namespace))
     }
@@ -40,13 +40,13 @@ impl Index {
     }
 
     /// Returns all routes, in arbitrary order.
-    pub fn all_routes(&self) -> Vec<Arc<RouteInfo>> {
+    pub(crate) fn all_routes(&self) -> Vec<Arc<RouteInfo>> {
         let kinds = [RouteKind::Http, RouteKind::Grpc];
         kinds.into_iter().flat_map(|kind| self.routes(kind).entries()).map(|(_, route)| route).collect()
     }
 
     /// Requeues the policies that use a Service to which a changed route attaches.
-    pub fn on_routes_changed(&self, changes: &[CacheChange<RouteInfo>]) {
+    pub(crate) fn on_routes_changed(&self, changes: &[CacheChange<RouteInfo>]) {
         let is_same = |change: &&CacheChange<RouteInfo>| {
             change.before.iter().zip(&change.after).any(|(before, after)| before.has_same_spec(after))
         };

@@ -8,7 +8,7 @@ use crate::inject::{captured::allows_net_admin, services::ServiceInfoSource};
 impl Index {
     /// Returns `true` if policies in `client_namespace` may use the Services in `service_namespace`. Access
     /// is granted by that namespace's export annotation or by a ReferenceGrant.
-    pub fn allows_service_access(&self, service_namespace: &str, client_namespace: &str) -> bool {
+    pub(crate) fn allows_service_access(&self, service_namespace: &str, client_namespace: &str) -> bool {
         let exports = || {
             self.namespaces
                 .get(&ObjectKey::new("", service_namespace))
@@ -21,7 +21,7 @@ impl Index {
 
     /// Returns `true` if policies in `client_namespace` may use this Service, even if they may use no other
     /// Service in its namespace.
-    pub fn allows_access_to(&self, service: &ObjectKey, client_namespace: &str) -> bool {
+    pub(crate) fn allows_access_to(&self, service: &ObjectKey, client_namespace: &str) -> bool {
         self.allows_service_access(&service.namespace, client_namespace)
             || self.has_grant(&service.namespace, Some(&service.name), client_namespace)
     }

@@ -13,13 +13,13 @@ const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
 /// The ports of one EndpointSlice. Endpoints are not stored, so that pod churn does not requeue policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SlicePorts {
+pub(crate) struct SlicePorts {
     pub(super) service: String,
     pub(super) ports: Vec<(String, u16)>,
 }
 
 impl SlicePorts {
-    pub fn parse(slice: EndpointSlice) -> Option<Self> {
+    pub(crate) fn parse(slice: EndpointSlice) -> Option<Self> {
         let service = slice.metadata.labels?.remove(SERVICE_LABEL)?;
         let ports = slice.ports?.into_iter().filter_map(|port| {
             let number = u16::try_from(port.port?).ok().filter(|number| *number != 0)?;

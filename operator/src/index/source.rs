@@ -27,7 +27,7 @@ use crate::{
 
 /// A [`PolicySource`] backed by the index and the API server.
 #[derive(Clone)]
-pub struct KubePolicySource {
+pub(crate) struct KubePolicySource {
     pub client: Client,
     pub index: Arc<Index>,
 }

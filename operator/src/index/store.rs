@@ -31,17 +31,17 @@ use crate::{
 pub struct Index {
     pub policies: WatchCache<PolicyInfo>,
     /// ClusterSidecarPolicies, keyed by name only. Empty if their CRD is not installed.
-    pub cluster_policies: WatchCache<ClusterPolicyInfo>,
+    pub(crate) cluster_policies: WatchCache<ClusterPolicyInfo>,
     pub services: WatchCache<ServiceInfo>,
     /// EndpointSlice ports of headless Services only.
-    pub endpoint_slices: WatchCache<SlicePorts>,
-    pub namespaces: WatchCache<NamespaceInfo>,
+    pub(crate) endpoint_slices: WatchCache<SlicePorts>,
+    pub(crate) namespaces: WatchCache<NamespaceInfo>,
     pub pods: WatchCache<PodInfo>,
     /// Deduplicates pod labels and annotations.
     pub(crate) interner: MetadataInterner,
-    pub nodes: WatchCache<NodeInfo>,
-    pub cpu_quotas: WatchCache<CpuQuotaInfo>,
-    pub limit_ranges: WatchCache<LimitRangeInfo>,
+    pub(crate) nodes: WatchCache<NodeInfo>,
+    pub(crate) cpu_quotas: WatchCache<CpuQuotaInfo>,
+    pub(crate) limit_ranges: WatchCache<LimitRangeInfo>,
     /// Gateway API HTTPRoutes. Empty if the Gateway API CRDs are not installed.
     pub(super) http_routes: WatchCache<RouteInfo>,
     pub(super) grpc_routes: WatchCache<RouteInfo>,
@@ -53,18 +53,18 @@ pub struct Index {
     pub(super) effective_policy_cache: EffectivePolicyCache,
     pub(super) pods_by_policy: PodsByNamespace,
     /// The sidecar reports that this replica has collected, keyed by policy.
-    pub sidecar_reports: WatchCache<SidecarReports>,
+    pub(crate) sidecar_reports: WatchCache<SidecarReports>,
     /// Cluster constraints derived from nodes, quotas and LimitRanges. Shared with the webhook.
     pub cluster: Arc<ArcSwap<ClusterInfo>>,
     /// Policies affected by changes, waiting for the controller.
-    pub work_queue: WorkQueue,
+    pub(crate) work_queue: WorkQueue,
     /// Wakes the task that distributes the identity trust bundle to ConfigMaps.
-    pub config_maps_changed: Notify,
+    pub(crate) config_maps_changed: Notify,
     /// Triggers a pod relist when a namespace's injection label changes. The relist is needed because only
     /// opted-in pods are cached.
     pub(super) pod_relist_requested: Notify,
     /// Health of the API server and of the watches that feed this index.
-    pub api_health: Arc<ApiServerHealth>,
+    pub(crate) api_health: Arc<ApiServerHealth>,
     /// Namespaces whose pods are never injected.
     excluded_namespaces: Vec<String>,
 }
@@ -108,7 +108,7 @@ impl Index {
         Self { excluded_namespaces: namespaces.map(str::to_owned).collect(), ..Self::default() }
     }
 
-    pub fn owned_objects(&self, kind: OwnedKind) -> &WatchCache<OwnedObjectInfo> {
+    pub(crate) fn owned_objects(&self, kind: OwnedKind) -> &WatchCache<OwnedObjectInfo> {
         match kind {
             OwnedKind::ConfigMap => &self.config_maps,
             OwnedKind::Service => &self.kv_services,
@@ -119,7 +119,7 @@ impl Index {
 
     /// Waits until the caches needed for admission are synced. Quotas and LimitRanges are excluded, so that
     /// they never delay a pod.
-    pub async fn wait_until_admission_ready(&self) {
+    pub(crate) async fn wait_until_admission_ready(&self) {
         self.policies.wait_until_synced().await;
         // Without cluster policies, pods would miss platform defaults such as rate limits.
         self.cluster_policies.wait_until_synced().await;
@@ -131,7 +131,7 @@ impl Index {
     }
 
     /// Waits until all caches except quotas and LimitRanges are synced.
-    pub async fn wait_until_synced(&self) {
+    pub(crate) async fn wait_until_synced(&self) {
         self.wait_until_admission_ready().await;
         // Wait for routes too. Otherwise requests that a route redirects elsewhere would go to the original
         // Service.
@@ -143,7 +143,7 @@ impl Index {
         }
     }
 
-    pub fn is_synced(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         self.policies.is_synced()
             && self.cluster_policies.is_synced()
             && self.services.is_synced()
@@ -167,7 +167,7 @@ impl Index {
     }
 
     /// Returns `true` if any unfinished pod was injected with this policy.
-    pub fn is_policy_in_use(&self, policy: &ObjectKey) -> bool {
+    pub(crate) fn is_policy_in_use(&self, policy: &ObjectKey) -> bool {
         let by_policy = self.pods_by_policy(&policy.namespace);
         let combinations = by_policy
             .combined_policy_names()
@@ -179,7 +179,7 @@ impl Index {
     }
 
     /// Returns the name and UID of each pod whose sidecar should run the policy's configuration.
-    pub fn sidecar_pods(&self, policy: &ObjectKey) -> Vec<(String, String)> {
+    pub(crate) fn sidecar_pods(&self, policy: &ObjectKey) -> Vec<(String, String)> {
         let by_policy = self.pods_by_policy(&policy.namespace);
         let pods = by_policy.injected_pods(&policy.name).filter(|pod| !pod.terminating);
         pods.map(|pod| (pod.name.clone(), pod.uid.clone())).collect()
@@ -187,7 +187,7 @@ impl Index {
 
     /// Returns `true` if all pods injected with this policy have its [`labels::MAIN_POLICY_NAME`] label. Pods
     /// injected by early releases do not.
-    pub fn all_pods_have_kv_group_label(&self, policy: &ObjectKey) -> bool {
+    pub(crate) fn all_pods_have_kv_group_label(&self, policy: &ObjectKey) -> bool {
         let label = names::policy_label(&policy.name);
         let by_policy = self.pods_by_policy(&policy.namespace);
         by_policy
@@ -196,7 +196,7 @@ impl Index {
     }
 
     /// Returns the generation and hashes of the configuration currently applied for a policy.
-    pub fn desired_config(&self, policy: &ObjectKey) -> Option<DesiredConfig> {
+    pub(crate) fn desired_config(&self, policy: &ObjectKey) -> Option<DesiredConfig> {
         let generation = self.policy(policy)?.generation;
         let object = ObjectKey::new(&policy.namespace, names::policy_object_name(&policy.name));
         let applied = self.config_maps.get(&object).filter(|applied| applied.policy == *policy)?;
@@ -204,7 +204,7 @@ impl Index {
     }
 
     /// Stores the reports of a policy's sidecars. If they changed, requeues the policy to update its status.
-    pub fn record_reports(&self, policy: &ObjectKey, reports: Option<SidecarReports>) {
+    pub(crate) fn record_reports(&self, policy: &ObjectKey, reports: Option<SidecarReports>) {
         if self.sidecar_reports.set(policy.clone(), reports).is_some() {
             self.work_queue.enqueue([policy.clone()]);
         }
@@ -247,7 +247,7 @@ impl Index {
     }
 
     /// Returns the namespaces that have pods and are selected by this cluster policy.
-    pub fn selected_namespaces(&self, cluster_policy: &str) -> Vec<String> {
+    pub(crate) fn selected_namespaces(&self, cluster_policy: &str) -> Vec<String> {
         let cached = self.cluster_policies.get(&ObjectKey::new("", cluster_policy));
         let Some(cluster_policy) = cached.filter(|policy| !policy.is_defaults_only()) else {
             return Vec::new();

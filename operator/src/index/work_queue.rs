@@ -10,13 +10,13 @@ use super::cache::ObjectKey;
 
 /// Pending reconciliation work. Entries are deduplicated, so a burst of changes costs no more than one.
 #[derive(Default)]
-pub struct WorkQueue {
+pub(crate) struct WorkQueue {
     pending: Mutex<PendingWork>,
     changed: Notify,
 }
 
 #[derive(Debug, Default, PartialEq)]
-pub struct PendingWork {
+pub(crate) struct PendingWork {
     pub policies: BTreeSet<ObjectKey>,
     /// Policies whose sidecars should be polled for their running configuration.
     pub policies_to_poll: BTreeSet<ObjectKey>,
@@ -60,7 +60,7 @@ impl WorkQueue {
     }
 
     /// Waits until there is pending work, then takes all of it.
-    pub async fn take(&self) -> PendingWork {
+    pub(crate) async fn take(&self) -> PendingWork {
         loop {
             let pending = self.take_now();
             if pending != PendingWork::default() {
@@ -71,7 +71,7 @@ impl WorkQueue {
     }
 
     /// Takes all pending work without waiting. The result may be empty.
-    pub fn take_now(&self) -> PendingWork {
+    pub(crate) fn take_now(&self) -> PendingWork {
         std::mem::take(&mut *self.pending.lock())
     }
 }

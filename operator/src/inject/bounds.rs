@@ -29,7 +29,7 @@ pub(crate) fn allows_image(image: &str, settings: &InjectSettings) -> bool {
 
 impl SidecarBounds {
     /// Returns `true` if `text` is an image reference or a prefix followed by `*`.
-    pub fn is_valid_image_pattern(text: &str) -> bool {
+    pub(crate) fn is_valid_image_pattern(text: &str) -> bool {
         let is_valid_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._:/@-".contains(&byte);
         let text = text.strip_suffix('*').unwrap_or(text);
         !text.is_empty() && text.bytes().all(is_valid_byte)

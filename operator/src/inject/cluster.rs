@@ -28,31 +28,31 @@ pub struct ClusterInfo {
 impl ClusterInfo {
     /// Replaces the quotas with the given `(namespace, quota)` pairs.
     #[must_use]
-    pub fn with_quotas(mut self, quotas: impl Iterator<Item = (String, Arc<CpuQuota>)>) -> Self {
+    pub(crate) fn with_quotas(mut self, quotas: impl Iterator<Item = (String, Arc<CpuQuota>)>) -> Self {
         self.cpu_quotas.clear();
         quotas.for_each(|(namespace, quota)| self.add_quota(namespace, quota));
         self
     }
 
-    pub fn add_quota(&mut self, namespace: String, quota: Arc<CpuQuota>) {
+    pub(crate) fn add_quota(&mut self, namespace: String, quota: Arc<CpuQuota>) {
         self.cpu_quotas.entry(namespace).or_default().push(quota);
     }
 
     /// Replaces the LimitRanges with the given `(namespace, range)` pairs.
     #[must_use]
-    pub fn with_limit_ranges(mut self, ranges: impl Iterator<Item = (String, LimitRange)>) -> Self {
+    pub(crate) fn with_limit_ranges(mut self, ranges: impl Iterator<Item = (String, LimitRange)>) -> Self {
         self.limit_ranges.clear();
         ranges.for_each(|(namespace, range)| self.add_limit_range(namespace, range));
         self
     }
 
-    pub fn add_limit_range(&mut self, namespace: String, range: LimitRange) {
+    pub(crate) fn add_limit_range(&mut self, namespace: String, range: LimitRange) {
         let merged = self.limit_ranges.entry(namespace).or_default();
         *merged = merged.intersect(range);
     }
 
     /// Sets or clears the ID ranges of a namespace.
-    pub fn set_id_ranges(&mut self, namespace: &str, ranges: Option<IdRanges>) {
+    pub(crate) fn set_id_ranges(&mut self, namespace: &str, ranges: Option<IdRanges>) {
         match ranges {
             Some(ranges) => self.id_ranges.insert(namespace.to_owned(), ranges),
             None => self.id_ranges.remove(namespace),
@@ -60,7 +60,7 @@ impl ClusterInfo {
     }
 
     /// Returns the capabilities and constraints for a pod being created.
-    pub fn platform_for_pod(&self, request: &InjectRequest<'_>) -> PlatformInfo {
+    pub(crate) fn platform_for_pod(&self, request: &InjectRequest<'_>) -> PlatformInfo {
         let pod = PodView::new(request.pod);
         let mut quotas = self.cpu_quotas.get(request.namespace).into_iter().flatten();
         let needs_cpu_limit = quotas.any(|quota| quota.applies_to(&pod));
@@ -70,7 +70,7 @@ impl ClusterInfo {
     }
 
     /// Returns the capabilities and constraints common to all pods in `namespace` with this node selector.
-    pub fn platform_for_namespace(&self, namespace: &str, node_selector: &Labels) -> PlatformInfo {
+    pub(crate) fn platform_for_namespace(&self, namespace: &str, node_selector: &Labels) -> PlatformInfo {
         let matches_selector =
             |node: &Labels| node_selector.iter().all(|(key, value)| node.get(key) == Some(value));
         PlatformInfo {

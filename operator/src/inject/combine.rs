@@ -19,7 +19,7 @@ use super::{
 
 /// Several policies merged into one. Its name lists all of them.
 #[derive(Debug, Clone)]
-pub struct CombinedPolicy {
+pub(crate) struct CombinedPolicy {
     pub policy: SidecarPolicy,
     /// Names of the listeners added, by contributing policy.
     pub added_listeners: BTreeMap<String, Vec<String>>,
@@ -29,7 +29,7 @@ pub struct CombinedPolicy {
 }
 
 /// Merges `additions` into the main policy, in order.
-pub fn combine(main: &SidecarPolicy, additions: &[Arc<SidecarPolicy>]) -> CombinedPolicy {
+pub(crate) fn combine(main: &SidecarPolicy, additions: &[Arc<SidecarPolicy>]) -> CombinedPolicy {
     let mut policy = main.clone();
     let mut added = BTreeMap::new();
     let mut conflicts = Vec::new();

@@ -20,7 +20,7 @@ pub(crate) const WATCH_OWN_POD_SETTING: &str = "injection.watchOwnPod";
 
 /// A setting that was skipped because it conflicts with another policy of the same sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PolicyConflict {
+pub(crate) struct PolicyConflict {
     /// Name of the policy that has the setting.
     pub policy: String,
     /// The setting, such as `listener web` or `mesh.open`.

@@ -172,7 +172,7 @@ pub enum InjectError {
 
 impl InjectError {
     /// Returns `true` if no usable policy was found, so that refreshing the policy list may help.
-    pub fn is_policy_missing(&self) -> bool {
+    pub(crate) fn is_policy_missing(&self) -> bool {
         matches!(
             self,
             Self::NoMatchingPolicy { .. }
@@ -183,7 +183,7 @@ impl InjectError {
     }
 
     /// Returns the namespace if it has no policies at all.
-    pub fn namespace_without_policies(&self) -> Option<&str> {
+    pub(crate) fn namespace_without_policies(&self) -> Option<&str> {
         match self {
             Self::NoMatchingPolicy { namespace, reasons } if reasons.is_empty() => Some(namespace),
             Self::MissingPolicy { namespace, existing, .. } if existing.is_empty() => Some(namespace),
@@ -192,7 +192,7 @@ impl InjectError {
     }
 
     /// Extends a missing-policy error with the names of policies that this release cannot parse.
-    pub fn with_unreadable_policies(self, names: Vec<String>) -> Self {
+    pub(crate) fn with_unreadable_policies(self, names: Vec<String>) -> Self {
         match names.is_empty() || !self.is_policy_missing() || matches!(self, Self::UnreadablePolicy { .. }) {
             true => self,
             false => Self::UnreadablePolicy { names, otherwise: Some(Box::new(self)) },

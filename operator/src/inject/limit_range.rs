@@ -76,7 +76,7 @@ impl LimitRange {
 
     /// Returns the range that satisfies both `self` and `other`.
     #[must_use]
-    pub fn intersect(self, other: Self) -> Self {
+    pub(crate) fn intersect(self, other: Self) -> Self {
         Self {
             cpu: self.cpu.intersect(other.cpu),
             memory: self.memory.intersect(other.memory),

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The state of the mesh that a policy's pods are compared with.
-pub struct MeshDrift<'a> {
+pub(crate) struct MeshDrift<'a> {
     mesh: Option<&'a MeshSpec>,
     desired: Option<MeshCapture>,
     /// Whether new pods get the hosts file, by request or because Redirect is unavailable.
@@ -28,7 +28,7 @@ pub struct MeshDrift<'a> {
 }
 
 impl<'a> MeshDrift<'a> {
-    pub fn new(
+    pub(crate) fn new(
         spec: &'a SidecarPolicySpec,
         namespace: &str,
         services: &dyn ServiceInfoSource,
@@ -49,7 +49,7 @@ impl<'a> MeshDrift<'a> {
 
     /// Returns `true` if a meshed pod has another capture or other open ports than a new pod would get, or if
     /// its hosts file lacks a newer Service or port.
-    pub fn is_outdated(&self, annotations: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn is_outdated(&self, annotations: &BTreeMap<String, String>) -> bool {
         let pod = PodMesh::from_annotations(annotations);
         match pod.capture {
             None => false,
@@ -83,7 +83,7 @@ impl<'a> MeshDrift<'a> {
 
     /// Returns a text that changes whenever replacing a pod could have another result, or `None` for a policy
     /// without a mesh.
-    pub fn fingerprint(&self) -> Option<String> {
+    pub(crate) fn fingerprint(&self) -> Option<String> {
         let open = serde_json::to_string(&self.mesh?.access.open).unwrap_or_default();
         let ports: Vec<_> = self.services.iter().map(|(_, ports)| CapturedPort::format_list(ports)).collect();
         Some(format!("{open} {} {}", self.uses_hosts_file, ports.join(",")))

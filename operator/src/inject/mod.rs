@@ -7,44 +7,44 @@
 //! only restores missing parts.
 
 mod aws_region;
-pub mod bounds;
+pub(crate) mod bounds;
 pub(crate) mod cache;
 pub(crate) mod captured;
-pub mod cluster;
-pub mod combine;
-pub mod combine_settings;
+pub(crate) mod cluster;
+pub(crate) mod combine;
+pub(crate) mod combine_settings;
 mod conflict;
 mod credentials;
 mod error;
 mod files;
-pub mod kv_group;
-pub mod limit_range;
-pub mod mesh;
-pub mod mesh_drift;
+pub(crate) mod kv_group;
+pub(crate) mod limit_range;
+pub(crate) mod mesh;
+pub(crate) mod mesh_drift;
 mod mesh_plan;
-pub mod openshift;
+pub(crate) mod openshift;
 mod overrides;
 mod patch;
 mod placement;
 mod pod;
 mod pod_copy;
-pub mod pod_profile;
+pub(crate) mod pod_profile;
 mod proxy;
 mod pull_secrets;
-pub mod quota;
+pub(crate) mod quota;
 mod record;
 mod requirements;
 mod resources;
-pub mod restored_pod;
-pub mod rollout;
-pub mod select;
-pub mod services;
+pub(crate) mod restored_pod;
+pub(crate) mod rollout;
+pub(crate) mod select;
+pub(crate) mod services;
 pub mod template;
 #[cfg(test)]
 mod tests;
-pub mod uninject;
+pub(crate) mod uninject;
 mod user;
-pub mod validate;
+pub(crate) mod validate;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -54,12 +54,12 @@ use crds::{
     names::{annotations, labels, policy_label, volumes},
     policy::{ImagePullPolicy, SidecarPolicy},
 };
-pub use error::InjectError;
+pub(crate) use error::InjectError;
 use kube::ResourceExt;
 use limit_range::LimitRange;
 use mesh_plan::MeshPlan;
 use openshift::IdRanges;
-pub use patch::PatchOperation;
+pub(crate) use patch::PatchOperation;
 use placement::SidecarPlacement;
 use pod::PodView;
 use pod_profile::PodProfile;
@@ -189,7 +189,7 @@ pub fn inject(
 
 /// Like [`inject`], but leaves later webhooks the chance to add the volumes and security settings that the
 /// policy requires.
-pub fn inject_before_other_webhooks(
+pub(crate) fn inject_before_other_webhooks(
     request: &InjectRequest<'_>,
     policies: &[Arc<SidecarPolicy>],
     platform: PlatformInfo,
@@ -240,7 +240,7 @@ impl InjectDecision {
     ///
     /// The pod is annotated so that the ValidatingAdmissionPolicy accepts it.
     #[must_use]
-    pub fn skip_instead_of_deny_for_namespace_opt_in(self, pod: &Value) -> Self {
+    pub(crate) fn skip_instead_of_deny_for_namespace_opt_in(self, pod: &Value) -> Self {
         let error = match self {
             Self::Deny {
                 error:
@@ -270,7 +270,7 @@ impl InjectDecision {
 
 /// Returns `true` if the namespace's opt-in applies to a pod with these annotations. It does not apply to
 /// mirror pods, pods with their own inject annotation, or pods marked as host-network or Windows.
-pub fn inherits_namespace_opt_in(annotations: &BTreeMap<String, String>) -> bool {
+pub(crate) fn inherits_namespace_opt_in(annotations: &BTreeMap<String, String>) -> bool {
     let decision = annotations.get(annotations::INJECTION_DECISION);
     let reason = decision.and_then(|decision| decision.strip_prefix(annotations::UNINJECTED_DECISION_PREFIX));
     let is_unsupported =
@@ -526,7 +526,7 @@ fn label_patch(pod: &PodView<'_>, policy: &SidecarPolicy) -> Vec<PatchOperation>
 
 /// Formats the decision for the pod's annotation and the audit log. Generation 0 means that the policy has
 /// not been applied to a cluster.
-pub fn describe_injection(policy: &str, generation: i64) -> String {
+pub(crate) fn describe_injection(policy: &str, generation: i64) -> String {
     match generation {
         0 => format!("injected by policy {policy}"),
         _ => format!("injected by policy {policy} at generation {generation}"),

@@ -24,7 +24,7 @@ pub struct IdRanges {
 
 impl IdRanges {
     /// Parses a namespace's annotations. Returns `None` if it has no valid UID range.
-    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Option<Self> {
+    pub(crate) fn from_annotations(annotations: &BTreeMap<String, String>) -> Option<Self> {
         let users = IdRange::parse(annotations.get(UID_RANGE_ANNOTATION)?)?;
         let groups = annotations.get(GID_RANGES_ANNOTATION);
         let groups = groups.and_then(|ranges| IdRange::parse(ranges.split(',').next()?));
@@ -70,6 +70,6 @@ impl IdRange {
 
 /// Returns `true` if OpenShift has checked the pod against SecurityContextConstraints, which implies that its
 /// namespace has ID ranges.
-pub fn is_constrained(pod: &Value) -> bool {
+pub(crate) fn is_constrained(pod: &Value) -> bool {
     PodView::new(pod).annotation(CONSTRAINTS_ANNOTATION).is_some()
 }

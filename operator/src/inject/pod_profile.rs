@@ -23,7 +23,7 @@ const MAX_NODE_SELECTOR_BYTES: usize = 2048;
 /// Inputs to the sidecar template that come from the pod's spec and its namespace's quotas and LimitRanges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct PodProfile {
+pub(crate) struct PodProfile {
     /// The pod is in the Guaranteed QoS class. To keep it there, the sidecar's requests must equal its
     /// limits.
     #[serde(skip_serializing_if = "is_false")]
@@ -78,7 +78,7 @@ impl PodProfile {
     }
 
     /// Reads the profile recorded by the webhook. Pods from earlier releases have none and get the default.
-    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Self {
+    pub(crate) fn from_annotations(annotations: &BTreeMap<String, String>) -> Self {
         let recorded = annotations.get(annotations::POD_SPEC_SUMMARY);
         recorded.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
@@ -88,7 +88,7 @@ impl PodProfile {
         if *self == Self::default() { None } else { serde_json::to_string(self).ok() }
     }
 
-    pub fn node_selector(&self) -> &BTreeMap<String, String> {
+    pub(crate) fn node_selector(&self) -> &BTreeMap<String, String> {
         &self.node_selector
     }
 }

@@ -10,13 +10,13 @@ const CPU_LIMITS_RESOURCE: &str = "limits.cpu";
 /// A ResourceQuota that restricts `limits.cpu`. Only its scopes are stored, which determine the pods that it
 /// applies to.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct CpuQuota {
+pub(crate) struct CpuQuota {
     scopes: Vec<ScopedResourceSelectorRequirement>,
 }
 
 impl CpuQuota {
     /// Returns `None` if the quota does not restrict `limits.cpu`.
-    pub fn parse(quota: ResourceQuota) -> Option<Self> {
+    pub(crate) fn parse(quota: ResourceQuota) -> Option<Self> {
         let spec = quota.spec?;
         spec.hard?.contains_key(CPU_LIMITS_RESOURCE).then_some(())?;
         let exists = |scope_name| ScopedResourceSelectorRequirement {

@@ -18,7 +18,7 @@ use super::{InjectDecision, InjectError, conflict, overrides::PodOverrides, patc
 ///
 /// `decision` was made from `policies`. `unparsable` names the policies that this release cannot parse, which
 /// `policies` may omit.
-pub fn admit_before_policy(
+pub(crate) fn admit_before_policy(
     decision: &InjectDecision,
     pod: &Value,
     policies: &[Arc<SidecarPolicy>],

@@ -15,7 +15,7 @@ struct CanaryRollout<'a> {
 }
 
 /// Returns the policy's image, or the operator's default.
-pub fn desired_image<'a>(policy: &'a SidecarPolicy, settings: &'a InjectSettings) -> &'a str {
+pub(crate) fn desired_image<'a>(policy: &'a SidecarPolicy, settings: &'a InjectSettings) -> &'a str {
     policy.spec.injection.image.as_deref().unwrap_or(&settings.sidecar_image)
 }
 

@@ -30,7 +30,7 @@ const UNREADABLE_MARKER: &str = "unreadable by this release";
 
 /// The result of selecting a policy for a pod.
 #[derive(Debug, Clone, PartialEq)]
-pub enum PolicySelection {
+pub(crate) enum PolicySelection {
     Selected(Arc<SidecarPolicy>),
     /// `sidecar.io/policy` names a policy that does not exist in the namespace.
     Missing {
@@ -49,7 +49,7 @@ pub enum PolicySelection {
 
 /// Selects a pod's policy from those in `namespace` and the cluster-scoped ones. If the pod names a policy in
 /// its annotation, that policy is used regardless of its selector.
-pub fn choose_policy(
+pub(crate) fn choose_policy(
     policies: &[Arc<SidecarPolicy>],
     namespace: &str,
     labels: &BTreeMap<String, String>,
@@ -121,7 +121,7 @@ fn can_join(mesh: &SidecarPolicy, hidden: &SidecarPolicy) -> bool {
 }
 
 /// Returns `true` if both lists hold the same policies with the same selectors and precedence.
-pub fn all_select_identically(before: &[Arc<SidecarPolicy>], after: &[Arc<SidecarPolicy>]) -> bool {
+pub(crate) fn all_select_identically(before: &[Arc<SidecarPolicy>], after: &[Arc<SidecarPolicy>]) -> bool {
     let is_equivalent = |(before, after): (&Arc<SidecarPolicy>, &Arc<SidecarPolicy>)| {
         Arc::ptr_eq(before, after) || selects_identically(before, after)
     };
@@ -129,7 +129,7 @@ pub fn all_select_identically(before: &[Arc<SidecarPolicy>], after: &[Arc<Sideca
 }
 
 /// Returns `true` if both are the same policy object with the same selector and precedence.
-pub fn selects_identically(one: &SidecarPolicy, other: &SidecarPolicy) -> bool {
+pub(crate) fn selects_identically(one: &SidecarPolicy, other: &SidecarPolicy) -> bool {
     let identity = |policy: &SidecarPolicy| {
         let metadata = &policy.metadata;
         (metadata.uid.clone(), metadata.namespace.clone(), metadata.name.clone())
@@ -146,7 +146,7 @@ pub fn selects_identically(one: &SidecarPolicy, other: &SidecarPolicy) -> bool {
 /// Marks a policy as one that this release cannot parse. It can still be selected for a pod, but is never
 /// injected.
 #[must_use]
-pub fn mark_unreadable(mut policy: SidecarPolicy) -> SidecarPolicy {
+pub(crate) fn mark_unreadable(mut policy: SidecarPolicy) -> SidecarPolicy {
     let annotations = policy.metadata.annotations.get_or_insert_default();
     annotations.insert(UNREADABLE_MARKER.to_owned(), String::new());
     policy
@@ -269,7 +269,7 @@ fn remove_excess_policies(additions: &mut Vec<Arc<SidecarPolicy>>) -> Vec<Arc<Si
 
 /// Looks up the policy name recorded on an injected pod. If the name lists several policies, merges them.
 /// Returns `None` if any of them was deleted.
-pub fn resolve_recorded_policy(
+pub(crate) fn resolve_recorded_policy(
     policies: &[Arc<SidecarPolicy>],
     namespace: &str,
     name: &str,
@@ -290,7 +290,7 @@ pub struct CombinedPolicySources {
 
 /// Merges the policies listed in `name` that still exist, and also returns the names of the deleted ones.
 /// Returns `None` if all were deleted.
-pub fn combine_existing_policies(
+pub(crate) fn combine_existing_policies(
     policies: &[Arc<SidecarPolicy>],
     namespace: &str,
     name: &str,
@@ -315,7 +315,11 @@ pub fn combine_existing_policies(
 }
 
 /// Returns the conflicts that arise from merging the policies listed in `name`.
-pub fn policy_conflicts(policies: &[Arc<SidecarPolicy>], namespace: &str, name: &str) -> Vec<PolicyConflict> {
+pub(crate) fn policy_conflicts(
+    policies: &[Arc<SidecarPolicy>],
+    namespace: &str,
+    name: &str,
+) -> Vec<PolicyConflict> {
     if names::first_policy_name(name) == name {
         return Vec::new();
     }
@@ -414,20 +418,20 @@ pub(crate) fn selection_warnings(
 
 /// Returns the sort key for precedence, lowest first. Namespaced policies precede cluster-scoped ones. A
 /// policy without a creation time, such as one read from a file, counts as the newest.
-pub fn precedence_key(policy: &SidecarPolicy) -> impl Ord + use<> {
+pub(crate) fn precedence_key(policy: &SidecarPolicy) -> impl Ord + use<> {
     let created = policy.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let cluster_scoped = is_cluster_scoped(policy);
     (cluster_scoped, Reverse(policy.spec.priority), created.is_none(), created, policy.name_any())
 }
 
 /// Returns `true` if the policy was converted from a ClusterSidecarPolicy.
-pub fn is_cluster_scoped(policy: &SidecarPolicy) -> bool {
+pub(crate) fn is_cluster_scoped(policy: &SidecarPolicy) -> bool {
     policy.metadata.name.as_deref().is_some_and(|name| names::strip_cluster_prefix(name).is_some())
 }
 
 /// Returns `true` if the selector matches the labels. This runs for every policy and pod, so it avoids
 /// building the full mismatch message.
-pub fn selector_matches(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
+pub(crate) fn selector_matches(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
     let is_equal = |(key, expected): (&String, &String)| labels.get(key) == Some(expected);
     selector.match_labels.iter().flatten().all(is_equal)
         && selector

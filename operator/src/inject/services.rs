@@ -83,12 +83,12 @@ impl ServiceInfo {
     }
 
     /// Returns `true` for a headless Service whose target ports are only known from its EndpointSlices.
-    pub fn needs_endpoint_ports(&self) -> bool {
+    pub(crate) fn needs_endpoint_ports(&self) -> bool {
         self.headless && self.ports.iter().any(|port| port.target_port.is_none())
     }
 
     /// Returns `true` if the Service selects a pod with these labels.
-    pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
         let is_equal = |(key, expected): (&String, &String)| labels.get(key) == Some(expected);
         self.external_name.is_none() && !self.selector.is_empty() && self.selector.iter().all(is_equal)
     }
@@ -124,13 +124,13 @@ impl ServicePortInfo {
 
 /// The target ports of a headless Service. There is no port translation, so clients connect to these
 /// directly.
-pub struct TargetPorts<'a> {
+pub(crate) struct TargetPorts<'a> {
     service: &'a ServiceInfo,
     endpoint_ports: Vec<(String, u16)>,
 }
 
 impl<'a> TargetPorts<'a> {
-    pub fn new(
+    pub(crate) fn new(
         services: &dyn ServiceInfoSource,
         namespace: &str,
         name: &str,
@@ -145,18 +145,18 @@ impl<'a> TargetPorts<'a> {
     }
 
     /// Like [`Self::new`], for endpoint ports that were already looked up.
-    pub fn with_endpoint_ports(service: &'a ServiceInfo, endpoint_ports: Vec<(String, u16)>) -> Self {
+    pub(crate) fn with_endpoint_ports(service: &'a ServiceInfo, endpoint_ports: Vec<(String, u16)>) -> Self {
         Self { service, endpoint_ports }
     }
 
     /// Returns `true` if the Service has a named target port and its EndpointSlices list no ports yet.
-    pub fn has_unresolved_named_port(&self) -> bool {
+    pub(crate) fn has_unresolved_named_port(&self) -> bool {
         self.service.needs_endpoint_ports() && self.endpoint_ports.is_empty()
     }
 
     /// Returns the sorted target port numbers of `port`, or an empty list if the Service is not headless. A
     /// named target port can have several numbers, because pods may define it differently.
-    pub fn target_ports_for(&self, port: &ServicePortInfo) -> Vec<u16> {
+    pub(crate) fn target_ports_for(&self, port: &ServicePortInfo) -> Vec<u16> {
         if !self.service.headless {
             return Vec::new();
         }
@@ -167,7 +167,7 @@ impl<'a> TargetPorts<'a> {
     }
 
     /// Returns `true` if `port.number` is also the target port of any of the Service's ports.
-    pub fn is_target_port(&self, port: &ServicePortInfo) -> bool {
+    pub(crate) fn is_target_port(&self, port: &ServicePortInfo) -> bool {
         let mut ports = self.service.ports.iter().filter(|other| other.transport == port.transport);
         ports.any(|other| self.target_ports_for(other).contains(&port.number))
     }
@@ -212,7 +212,7 @@ impl fmt::Debug for dyn ServiceInfoSource + '_ {
 
 /// A [`ServiceInfoSource`] that finds no Services.
 #[derive(Debug, Clone, Copy)]
-pub struct NoServices;
+pub(crate) struct NoServices;
 
 impl ServiceInfoSource for NoServices {
     fn find(&self, _: &str, _: &str, _: &str) -> Option<Arc<ServiceInfo>> {

@@ -105,7 +105,7 @@ pub fn template_hash_for_policy(
 /// Besides the hash for new pods, these include the hashes of equivalent older templates: without the
 /// `postStart` hook, without the identity token if the policy needs no identity, and with the default image's
 /// former name.
-pub fn acceptable_template_hashes(
+pub(crate) fn acceptable_template_hashes(
     policy: &SidecarPolicy,
     annotations: &BTreeMap<String, String>,
     platform: PlatformInfo,

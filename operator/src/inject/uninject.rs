@@ -29,7 +29,7 @@ const INJECTED_VOLUMES: [&str; 8] = [
 ];
 
 /// Returns the pod as it was before injection.
-pub fn without_sidecar(pod: &Value) -> Value {
+pub(crate) fn without_sidecar(pod: &Value) -> Value {
     let mut stripped = patch::apply(pod, &restoring_patch(pod));
     for path in injected_paths(pod) {
         remove(&mut stripped, &path);
@@ -39,7 +39,7 @@ pub fn without_sidecar(pod: &Value) -> Value {
 
 /// Returns the patch that restores the values that injection replaced. Apply it before removing the
 /// [`injected_paths`].
-pub fn restoring_patch(pod: &Value) -> Vec<PatchOperation> {
+pub(crate) fn restoring_patch(pod: &Value) -> Vec<PatchOperation> {
     let pod = PodView::new(pod);
     if is_injected(&pod) { probes::restoring_patch(&pod) } else { Vec::new() }
 }
@@ -64,7 +64,7 @@ fn remove(value: &mut Value, path: &str) {
 
 /// Returns JSON pointers to everything that injection added, ordered so that they can be removed
 /// sequentially. Empty if the pod was not injected.
-pub fn injected_paths(pod: &Value) -> Vec<String> {
+pub(crate) fn injected_paths(pod: &Value) -> Vec<String> {
     let pod = PodView::new(pod);
     if !is_injected(&pod) {
         return Vec::new();

@@ -16,7 +16,7 @@ use super::{
 
 /// Checks the policy's sidecar against the administrator's restrictions on images, resources and modes. Pod
 /// annotation overrides are not considered.
-pub fn check_bounds(policy: &SidecarPolicy, settings: &InjectSettings) -> Result<(), InjectError> {
+pub(crate) fn check_bounds(policy: &SidecarPolicy, settings: &InjectSettings) -> Result<(), InjectError> {
     let image = rollout::desired_image(policy, settings);
     let template = SidecarTemplate::new(
         policy,
@@ -30,7 +30,7 @@ pub fn check_bounds(policy: &SidecarPolicy, settings: &InjectSettings) -> Result
 }
 
 /// Like [`check_bounds`], but checks against a namespace's LimitRanges.
-pub fn check_limit_range(
+pub(crate) fn check_limit_range(
     policy: &SidecarPolicy,
     limit_range: LimitRange,
     settings: &InjectSettings,

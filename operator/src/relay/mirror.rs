@@ -37,7 +37,7 @@ pub enum RelayedKind {
 
 impl RelayedKind {
     /// Returns the `apiVersion` and `kind` strings.
-    pub fn api_version_and_kind(self) -> (&'static str, &'static str) {
+    pub(crate) fn api_version_and_kind(self) -> (&'static str, &'static str) {
         match self {
             Self::ConfigMap => ("v1", "ConfigMap"),
             Self::EndpointSlice => ("discovery.k8s.io/v1", "EndpointSlice"),
@@ -143,7 +143,7 @@ struct Tombstone {
 
 /// The resource version is too old or was issued by another process.
 #[derive(Debug, PartialEq, Eq)]
-pub struct ExpiredVersion;
+pub(crate) struct ExpiredVersion;
 
 impl Default for RelayCache {
     fn default() -> Self {
@@ -192,7 +192,7 @@ impl RelayCache {
     }
 
     /// Returns `true` if the configuration in this ConfigMap references `service`.
-    pub fn config_references_service(&self, config_map: ObjectKey, service: &ObjectKey) -> bool {
+    pub(crate) fn config_references_service(&self, config_map: ObjectKey, service: &ObjectKey) -> bool {
         let inner = self.lock();
         let name = config_map.name.clone();
         let set = inner.objects_by_target.get(&WatchTarget { kind: RelayedKind::ConfigMap, key: config_map });
@@ -206,7 +206,7 @@ impl RelayCache {
     }
 
     /// Returns the current version and the watch events for all changes after `since`.
-    pub fn changes_since(
+    pub(crate) fn changes_since(
         &self,
         selection: &WatchTarget,
         since: &str,

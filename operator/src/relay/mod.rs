@@ -24,7 +24,7 @@ pub use mirror::RelayCache;
 use crate::index::{Index, managed_objects_config, run_watch};
 
 /// Returns the watches that populate the mirror. Each must be polled for the lifetime of the process.
-pub fn relay_cache_watches(
+pub(crate) fn relay_cache_watches(
     client: &Client,
     index: &Arc<Index>,
     mirror: &Arc<RelayCache>,

@@ -141,7 +141,7 @@ pub struct ConnectionCloser(CancellationToken);
 
 impl ConnectionCloser {
     /// Starts a graceful shutdown, which lets in-flight requests finish.
-    pub fn close_gracefully(&self) {
+    pub(crate) fn close_gracefully(&self) {
         self.0.cancel();
     }
 }
@@ -194,7 +194,7 @@ impl ServerLimits {
 
 /// Adds `Connection: close` to HTTP/1.1 responses once `draining` is canceled, so that a client's next
 /// request does not race with the close. HTTP/2 uses GOAWAY instead.
-pub fn with_connection_close(router: Router, draining: CancellationToken) -> Router {
+pub(crate) fn with_connection_close(router: Router, draining: CancellationToken) -> Router {
     router.layer(middleware::from_fn(move |request: axum::extract::Request, next: Next| {
         let draining = draining.clone();
         let is_h1 = request.version() < Version::HTTP_2;

@@ -18,14 +18,14 @@ const MAX_PLAINTEXT_CALLS: usize = 16;
 
 /// The state of the mesh in the sidecar of a meshed pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SidecarMesh {
+pub(crate) enum SidecarMesh {
     /// The sidecar's release has no mesh.
     Unsupported,
     Active(MeshSummary),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MeshSummary {
+pub(crate) struct MeshSummary {
     /// The mode that the sidecar enforces.
     pub mode: MeshMode,
     /// Describes the recent plaintext traffic, except that to ports in `open`.

@@ -5,8 +5,6 @@ mod mesh;
 mod query;
 mod report;
 
-pub(crate) use mesh::OLD_SIDECAR_PROBLEM;
-pub use mesh::{MeshSummary, SidecarMesh};
+pub(crate) use mesh::{MeshSummary, OLD_SIDECAR_PROBLEM, SidecarMesh};
 pub(crate) use query::{QueryError, query, query_direct, query_mesh_direct};
-pub(crate) use report::sanitize;
-pub use report::{DesiredConfig, ReportedConfigState, SidecarProblem, SidecarReport};
+pub(crate) use report::{DesiredConfig, ReportedConfigState, SidecarProblem, SidecarReport, sanitize};

@@ -14,7 +14,7 @@ const LAST_RELOAD_SUCCESS_METRIC: &str = "sidecar_config_last_reload_success ";
 
 /// The configuration that a policy's sidecars should be running.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DesiredConfig {
+pub(crate) struct DesiredConfig {
     /// Generation of the policy that the configuration was rendered from.
     pub generation: i64,
     /// One hash per schema version of the configuration. A sidecar runs the newest version that it supports.
@@ -23,7 +23,7 @@ pub struct DesiredConfig {
 
 impl DesiredConfig {
     /// Hashes `versions`, the configuration documents in the policy's ConfigMap.
-    pub fn new<'a>(generation: i64, versions: impl IntoIterator<Item = &'a String>) -> Self {
+    pub(crate) fn new<'a>(generation: i64, versions: impl IntoIterator<Item = &'a String>) -> Self {
         let hashes = versions.into_iter().map(|version| configuration_hash(version)).collect();
         Self { generation, hashes }
     }
@@ -31,7 +31,7 @@ impl DesiredConfig {
 
 /// The state reported by a running sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SidecarReport {
+pub(crate) enum SidecarReport {
     Status(SidecarStatus),
     /// A report derived from `/metrics`, for releases without `/status`.
     Metrics {
@@ -42,7 +42,7 @@ pub enum SidecarReport {
 
 /// A problem reported by a sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SidecarProblem {
+pub(crate) struct SidecarProblem {
     pub text: String,
     /// Whether part of the configuration is not working because the sidecar has no identity.
     pub lacks_identity: bool,
@@ -50,7 +50,7 @@ pub struct SidecarProblem {
 
 /// How a sidecar's active configuration compares with the desired one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReportedConfigState {
+pub(crate) enum ReportedConfigState {
     Current,
     /// The sidecar rejected the desired configuration for this reason and keeps the previous one.
     Rejected(String),
@@ -73,7 +73,7 @@ impl SidecarReport {
         Some(Self::Metrics { generation, last_reload_success: success == 1 })
     }
 
-    pub fn sync_state(&self, desired: &DesiredConfig) -> ReportedConfigState {
+    pub(crate) fn sync_state(&self, desired: &DesiredConfig) -> ReportedConfigState {
         match self {
             Self::Status(status) => {
                 let rejected = |rejected: &&RejectedConfiguration| desired.hashes.contains(&rejected.hash);
@@ -96,7 +96,7 @@ impl SidecarReport {
     }
 
     /// Returns the policy generation of the active configuration.
-    pub fn generation(&self) -> Option<i64> {
+    pub(crate) fn generation(&self) -> Option<i64> {
         match self {
             Self::Status(status) => status.generation,
             Self::Metrics { generation, .. } => Some(*generation),
@@ -104,7 +104,7 @@ impl SidecarReport {
     }
 
     /// Returns the problems that the sidecar reports, if any.
-    pub fn problem(&self) -> Option<SidecarProblem> {
+    pub(crate) fn problem(&self) -> Option<SidecarProblem> {
         match self {
             Self::Status(status) if !status.remarks.is_empty() => Some(SidecarProblem {
                 text: sanitize(&status.remarks.join("; ")),
@@ -115,12 +115,12 @@ impl SidecarReport {
     }
 
     /// Returns `true` while the sidecar is still starting up.
-    pub fn is_starting(&self) -> bool {
+    pub(crate) fn is_starting(&self) -> bool {
         matches!(self, Self::Status(status) if status.starting)
     }
 
     /// Returns the sidecar's version, if reported.
-    pub fn version(&self) -> Option<String> {
+    pub(crate) fn version(&self) -> Option<String> {
         match self {
             Self::Status(status) => Some(sanitize(&status.version)).filter(|version| !version.is_empty()),
             Self::Metrics { .. } => None,

@@ -27,7 +27,7 @@ impl Readiness {
     }
 
     /// Returns the names of the components that are not ready.
-    pub fn not_ready(&self) -> Vec<&'static str> {
+    pub(crate) fn not_ready(&self) -> Vec<&'static str> {
         let components = self.0.lock();
         components.iter().filter(|(_, ready)| !**ready).map(|(component, _)| *component).collect()
     }

@@ -31,13 +31,13 @@ crds::metrics! {
 
 /// Metrics about the operator process itself.
 #[derive(Debug)]
-pub struct ProcessMetrics {
+pub(crate) struct ProcessMetrics {
     pub leader_gauge: Gauge,
 }
 
 impl ProcessMetrics {
     /// Registers the metrics. Call once per process.
-    pub fn register(registry: &mut Registry) -> Self {
+    pub(crate) fn register(registry: &mut Registry) -> Self {
         let process = Self { leader_gauge: Gauge::default() };
         BUILD_INFO.register(registry, Info::new([("version", env!("CARGO_PKG_VERSION"))]));
         LEADING.register(registry, process.leader_gauge.clone());
@@ -50,7 +50,7 @@ impl ProcessMetrics {
 struct FailingWatchCollector(Arc<ApiServerHealth>);
 
 /// Registers the metric that reports failing watches. Call once per process.
-pub fn register_watch_metrics(registry: &mut Registry, source: &Arc<ApiServerHealth>) {
+pub(crate) fn register_watch_metrics(registry: &mut Registry, source: &Arc<ApiServerHealth>) {
     registry.register_collector(Box::new(FailingWatchCollector(Arc::clone(source))));
 }
 

@@ -5,7 +5,9 @@ mod logs;
 mod metrics;
 mod metrics_auth;
 
-pub use admin::{Readiness, router};
-pub use logs::{LogInitError, init};
-pub use metrics::{ProcessMetrics, metric_groups, metrics_reference, register_watch_metrics};
+pub(crate) use admin::Readiness;
+pub use admin::router;
+pub use logs::init;
+pub(crate) use metrics::{ProcessMetrics, register_watch_metrics};
+pub use metrics::{metric_groups, metrics_reference};
 pub use metrics_auth::authenticated_metrics_router;

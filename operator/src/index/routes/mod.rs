@@ -16,32 +16,32 @@ use serde_json::Value;
 
 pub(super) use self::grant::{GrantObject, ReferenceGrantInfo};
 use self::object::GATEWAY_API_GROUP;
-pub use self::{
+pub(crate) use self::{
     object::RouteObject,
     rule::{BackendRef, RouteRule},
 };
 use super::cache::ObjectKey;
 
 /// The operator's `controllerName` in route statuses.
-pub const CONTROLLER_NAME: &str = "sidecar.io/operator";
+pub(crate) const CONTROLLER_NAME: &str = "sidecar.io/operator";
 
 /// The kind of a route. If both kinds attach to the same Service port, GRPCRoutes take precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum RouteKind {
+pub(crate) enum RouteKind {
     Http,
     Grpc,
 }
 
 /// Identifies a route in the index.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct RouteId {
+pub(crate) struct RouteId {
     pub kind: RouteKind,
     pub key: ObjectKey,
 }
 
 /// A cached route that attaches to a Service, or still has a status entry from this operator.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RouteInfo {
+pub(crate) struct RouteInfo {
     pub id: RouteId,
     pub generation: i64,
     /// Creation time in Unix seconds, by the API server's clock. Older routes take precedence.
@@ -56,7 +56,7 @@ pub struct RouteInfo {
 /// A reference to the object that a route attaches to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ParentRef {
+pub(crate) struct ParentRef {
     #[serde(default = "default_parent_group")]
     pub group: String,
     #[serde(default = "default_parent_kind")]
@@ -74,7 +74,7 @@ pub struct ParentRef {
 /// A controller's status for one parent of a route.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ParentStatus {
+pub(crate) struct ParentStatus {
     pub parent_ref: ParentRef,
     pub controller_name: String,
     #[serde(default)]
@@ -82,7 +82,7 @@ pub struct ParentStatus {
 }
 
 impl RouteKind {
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Http => "HTTPRoute",
             Self::Grpc => "GRPCRoute",
@@ -98,7 +98,7 @@ impl fmt::Display for RouteId {
 
 impl ParentRef {
     /// Returns the referenced Service, or `None` for other kinds. `namespace` is the default namespace.
-    pub fn service_key(&self, namespace: &str) -> Option<ObjectKey> {
+    pub(crate) fn service_key(&self, namespace: &str) -> Option<ObjectKey> {
         let is_service = self.kind == "Service" && ["", "core"].contains(&self.group.as_str());
         is_service.then(|| ObjectKey::new(self.namespace.as_deref().unwrap_or(namespace), &self.name))
     }
@@ -106,7 +106,7 @@ impl ParentRef {
 
 impl BackendRef {
     /// Returns the referenced Service, or `None` for other kinds. `namespace` is the default namespace.
-    pub fn service_key(&self, namespace: &str) -> Option<ObjectKey> {
+    pub(crate) fn service_key(&self, namespace: &str) -> Option<ObjectKey> {
         let is_service = self.kind == "Service" && ["", "core"].contains(&self.group.as_str());
         is_service.then(|| ObjectKey::new(self.namespace.as_deref().unwrap_or(namespace), &self.name))
     }

@@ -12,7 +12,7 @@ pub(super) const GATEWAY_API_GROUP: &str = "gateway.networking.k8s.io";
 
 /// A GRPCRoute if `GRPC` is true, otherwise an HTTPRoute.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct RouteObject<const GRPC: bool> {
+pub(crate) struct RouteObject<const GRPC: bool> {
     pub metadata: ObjectMeta,
     #[serde(default)]
     pub spec: Value,

@@ -16,7 +16,7 @@ use super::{
 
 /// A parsed rule of an HTTPRoute or GRPCRoute.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RouteRule {
+pub(crate) struct RouteRule {
     /// The rule converted to the sidecar's route format, without its backends.
     pub route: HttpRoute,
     pub backends: Vec<BackendRef>,
@@ -31,7 +31,7 @@ pub struct RouteRule {
 /// A backend of a rule. Only Services are supported.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct BackendRef {
+pub(crate) struct BackendRef {
     #[serde(default)]
     pub group: String,
     #[serde(default = "default_backend_kind")]
@@ -126,7 +126,7 @@ impl RouteRule {
     }
 
     /// Returns `true` if the rule has a redirect filter.
-    pub fn is_redirect(&self) -> bool {
+    pub(crate) fn is_redirect(&self) -> bool {
         self.route.filters.iter().any(|filter| filter.request_redirect.is_some())
     }
 }

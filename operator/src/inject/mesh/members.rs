@@ -20,7 +20,7 @@ const MAX_SERVED_PORTS: usize = 1024;
 
 /// A Service that belongs to a mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MeshMember {
+pub(crate) struct MeshMember {
     pub namespace: String,
     pub name: String,
     pub service: Arc<ServiceInfo>,
@@ -28,7 +28,7 @@ pub struct MeshMember {
 
 /// Returns the Services of the mesh of a policy in `namespace`, including headless ones. Those of `namespace`
 /// come first, and each namespace's are sorted by name.
-pub fn select_services(
+pub(crate) fn select_services(
     mesh: &MeshSpec,
     namespace: &str,
     services: &dyn ServiceInfoSource,

@@ -5,7 +5,7 @@ use crds::{policy::MeshSpec, settings::MeshMode};
 
 /// Returns the mesh with the strictest mode, and with the `allow` rules and namespaces of all blocks. `open`
 /// and `exclude` permit plaintext, so a Permissive block cannot add them to a Strict mesh.
-pub fn merge_meshes<'a>(blocks: impl Iterator<Item = &'a MeshSpec> + Clone) -> MeshSpec {
+pub(crate) fn merge_meshes<'a>(blocks: impl Iterator<Item = &'a MeshSpec> + Clone) -> MeshSpec {
     let mut merged = MeshSpec::default();
     if blocks.clone().any(|block| block.access.mode == MeshMode::Strict) {
         merged.access.mode = MeshMode::Strict;
@@ -30,7 +30,7 @@ fn add_missing(names: &mut Vec<String>, more: &[String]) {
 }
 
 /// Returns the fields in which `mesh` permits plaintext that `base` does not.
-pub fn extra_plaintext_fields(mesh: &MeshSpec, base: &MeshSpec) -> Vec<&'static str> {
+pub(crate) fn extra_plaintext_fields(mesh: &MeshSpec, base: &MeshSpec) -> Vec<&'static str> {
     let named = mesh.access.open.iter().flat_map(|rule| &rule.to).map(String::as_str);
     let opens_more = named.chain(["*"]).any(|account| {
         let open = base.access.open_ports(account);

@@ -14,7 +14,7 @@ use crds::{
 };
 use serde::{Deserialize, Serialize};
 
-pub use self::{
+pub(crate) use self::{
     members::{MeshMember, select_services},
     merge::{extra_plaintext_fields, merge_meshes},
 };
@@ -22,7 +22,7 @@ pub use self::{
 /// A pod's part in the mesh, as stored in the annotation [`annotations::MESH`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PodMesh {
+pub(crate) struct PodMesh {
     /// How traffic reaches the sidecar, or `None` if the pod is not meshed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capture: Option<MeshCapture>,
@@ -39,7 +39,7 @@ pub struct PodMesh {
 
 impl PodMesh {
     /// Reads the webhook's record. A pod without a valid one is not meshed.
-    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Self {
+    pub(crate) fn from_annotations(annotations: &BTreeMap<String, String>) -> Self {
         annotations
             .get(annotations::MESH)
             .and_then(|text| serde_json::from_str(text).ok())
@@ -48,7 +48,7 @@ impl PodMesh {
 }
 
 /// Returns the capture that a policy requests for its pods, or `None` if it has no mesh.
-pub fn desired_capture(spec: &SidecarPolicySpec) -> Option<MeshCapture> {
+pub(crate) fn desired_capture(spec: &SidecarPolicySpec) -> Option<MeshCapture> {
     Some(match (spec.capture, spec.mesh.as_ref()?.access.mode) {
         (CaptureMode::HostsFile, _) => MeshCapture::HostsFile,
         (CaptureMode::Redirect, MeshMode::Permissive) => MeshCapture::Redirect,
