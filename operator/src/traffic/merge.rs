@@ -225,7 +225,8 @@ impl<'a> EdgeMerger<'a> {
             let served = counters.calls().saturating_sub(counters.denied);
             let share = (u128::from(denied) * u128::from(served)).checked_div(calls.into());
             let share = share.and_then(|share| share.try_into().ok()).unwrap_or(denied).min(denied);
-            counters.denied = counters.denied.saturating_add(share);
+            // The callee also counts retries and the probes of a cache, which are not calls of the application.
+            counters.denied = counters.denied.saturating_add(share.min(served));
             denied -= share;
             calls = calls.saturating_sub(served);
             callee_pods.extend(&inbound.callee_pods);

@@ -60,7 +60,7 @@ fn splits_denials_of_shared_account() {
         describe(&survey),
         [
             "deploy/batch > deploy/cart:8080 mTLS, 10 requests, 10 denied, fails",
-            "deploy/web > deploy/cart:8080 mTLS, 30 requests, 31 denied, fails",
+            "deploy/web > deploy/cart:8080 mTLS, 30 requests, 30 denied, fails",
         ]
     );
     survey.set_mesh(&json!({"allow": [{"to": ["cart"], "from": ["shop/default"]}]}));
