@@ -1,6 +1,7 @@
 //! End-to-end scenarios with real pods on a real cluster. They run concurrently.
 
 mod admission;
+mod all_parts;
 mod balancing;
 mod cache;
 mod configuration;
