@@ -165,9 +165,13 @@ fn call_without_live_backend_counts_as_failed() {
         let mesh = TestMesh::new();
         let _server = mesh.start_pod("shop/cart", pod_ip(1), &mesh_config(&strict(), &[]), &[]);
         let client = Client::start(&mesh, kind, json!({}), (pod_ip(1), free_port()).into());
-        client.wait_for_log("backend is down");
-        assert_eq!(get(client.address, "/").map(|(status, _)| status), (kind == "http").then_some(503));
-        let stats = wait_for_edge(&client.sidecar, "cart", protocol, EdgeTransport::NoBackend).stats;
-        assert_eq!((stats.requests, stats.failures, stats.denied), (1, 1, 0), "{kind}");
+        // Calls still try the backend until the workers learn that it is down.
+        let edge = retry("a call is counted as not sent", || {
+            assert_eq!(get(client.address, "/").map(|(status, _)| status), (kind == "http").then_some(503));
+            service_edges(&client.sidecar, "cart")
+                .into_iter()
+                .find(|edge| edge.key.transport == EdgeTransport::NoBackend && edge.stats.failures > 0)
+        });
+        assert_eq!((edge.key.protocol, edge.stats.denied), (protocol, 0));
     }
 }
