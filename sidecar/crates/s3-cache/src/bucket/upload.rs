@@ -18,14 +18,14 @@ use tokio::{
 };
 
 use super::{
-    PendingLookup, StoreError,
+    PendingLookup,
     blocks::PooledBlock,
     extents::Extent,
     fills::FillContext,
     format::{AeadContext, BLOCK_SIZE, encrypted_len},
-    metrics::AbandonReason,
     object::{CachedObject, UploadReservation},
 };
+use crate::{StoreError, metrics::AbandonReason};
 
 /// Maximum number of blocks that one response can queue for upload. It is more than the blocks in one piece,
 /// so an upload that has started can always queue all of its data.

@@ -3,10 +3,10 @@
 use futures::{Stream, stream};
 
 use super::{
-    CacheKey, StoreError,
-    bucket::{Bucket, INDEX_SUFFIX, ListEntry},
+    client::{Bucket, INDEX_SUFFIX, ListEntry},
     extents::PieceName,
 };
+use crate::{CacheKey, StoreError};
 
 /// The index and pieces of one cached object, as found in a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]

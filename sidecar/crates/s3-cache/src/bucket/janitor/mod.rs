@@ -20,16 +20,15 @@ use sidecar_base::clock::now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    StoreError,
     access_log::{MAX_READ_LOG_BYTES, READ_LOG_KEY_PREFIX},
     ages::{AgeHistogram, LastReadTable},
-    bucket::{Bucket, PutCondition},
+    client::{Bucket, PutCondition},
     extents::PieceName,
     index::OBSOLETE_PIECE_GRACE_PERIOD_SECS,
     listing::{ListedObject, ListedPiece, list_objects},
-    metrics::EvictionReason,
     store::{CLEANUP_SCHEDULE_OBJECT_NAME, CacheStore, MAX_CONCURRENT_DELETES},
 };
+use crate::{StoreError, metrics::EvictionReason};
 
 /// Usage above this percentage of the capacity triggers eviction.
 const HIGH_WATERMARK_PERCENT: u64 = 90;

@@ -21,9 +21,8 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    StoreError,
     access_log::RecentReadLog,
-    bucket::{Bucket, Download as Stored},
+    client::{Bucket, Download as Stored},
     evictions::EvictionQueue,
     extents::PieceSlice,
     format::{AeadContext, blocks_in_range, encrypted_range},
@@ -31,6 +30,7 @@ use super::{
     shared_body::{InFlightResponse, ReadWaitBudget},
     store::CacheStore,
 };
+use crate::StoreError;
 
 /// Maximum number of blocks that are queued for one client. The block being downloaded and the block being
 /// sent are not counted.

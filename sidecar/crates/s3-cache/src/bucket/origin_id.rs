@@ -9,7 +9,8 @@ use std::{sync::Arc, time::Duration};
 use sidecar_base::{backoff::Backoff, watched_file::sha256_digest};
 use tokio::time::sleep;
 
-use super::{StoreError, bucket::PutCondition, store::CacheStore};
+use super::{client::PutCondition, store::CacheStore};
+use crate::StoreError;
 
 /// How often the record is read again. It disappears with a lifecycle rule or a new seal key.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(600);

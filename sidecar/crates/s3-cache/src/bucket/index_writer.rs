@@ -16,12 +16,12 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use super::{
-    CacheKey, StoreError,
-    bucket::{Bucket, PutCondition},
+    client::{Bucket, PutCondition},
     index::{OBSOLETE_PIECE_GRACE_PERIOD_SECS, ObjectIndex},
     object::CachedObject,
     store::CacheStore,
 };
+use crate::{CacheKey, StoreError};
 
 /// Pieces stored within this interval are batched into one index write.
 const INDEX_WRITE_BATCH_DELAY: Duration = Duration::from_secs(1);

@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use sidecar_base::clock::now;
 use tokio::time::{Instant, sleep_until};
 
-use super::{CacheKey, bucket::PutCondition, store::CacheStore};
+use super::{client::PutCondition, store::CacheStore};
+use crate::CacheKey;
 
 /// Key prefix of the access logs.
 pub(super) const READ_LOG_KEY_PREFIX: &str = "touched/";

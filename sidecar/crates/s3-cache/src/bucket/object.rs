@@ -14,11 +14,11 @@ use sidecar_base::clock::now;
 use tokio::sync::Notify;
 
 use super::{
-    CacheKey,
     extents::{Extent, Extents, PIECE_SIZE, PieceName, PieceSlice},
-    index::{IndexUpdate, ObjectIndex, ObjectVersion},
+    index::{IndexUpdate, ObjectIndex},
     shared_body::{InFlightResponse, InFlightResponseReader},
 };
+use crate::{CacheKey, ObjectVersion};
 
 /// One version of a cached object: its response headers and the byte ranges that are stored. Several
 /// instances with different headers can refer to the same stored bytes.
@@ -316,7 +316,7 @@ impl Drop for UploadReservation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::index::fuzzing::sample_index;
+    use crate::bucket::index::fuzzing::sample_index;
 
     fn extent(start: u64, piece: u8) -> Extent {
         Extent { start, length: 10, piece: [piece; 16] }

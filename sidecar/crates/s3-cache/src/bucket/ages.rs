@@ -1,6 +1,6 @@
 //! Tracks when objects were last used and selects those to evict, in constant memory.
 
-use super::CacheKey;
+use crate::CacheKey;
 
 /// Each histogram bucket is about 4% wider than the previous one.
 const AGE_BUCKETS_PER_POWER_OF_TWO: f64 = 16.0;

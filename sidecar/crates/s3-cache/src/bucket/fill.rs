@@ -10,11 +10,11 @@ use super::{
     PendingLookup,
     extents::PIECE_SIZE,
     fills::FillContext,
-    metrics::AbandonReason,
     object::{CachedObject, IndexFull},
     shared_writer::InFlightResponseWriter,
     upload::{MAX_QUEUED_BLOCKS, PieceUpload},
 };
+use crate::metrics::AbandonReason;
 
 /// Minimum size of the first and last stored piece of a response. Anything shorter is merged into the
 /// adjacent piece.

@@ -10,10 +10,12 @@ use tokio_util::task::TaskTracker;
 use super::*;
 use crate::{
     CacheKey, CacheStoreMetrics, ObjectVersion,
-    access_log::RecentReadLog,
-    extents::{Extent, PieceName},
-    index::{IndexUpdate, ObjectIndex},
-    index_writer::IndexWriter,
+    bucket::{
+        access_log::RecentReadLog,
+        extents::{Extent, PieceName},
+        index::{IndexUpdate, ObjectIndex},
+        index_writer::IndexWriter,
+    },
 };
 
 const OBJECT_SIZE: usize = 1000;

@@ -16,14 +16,13 @@ use http_body_util::Limited;
 use tokio::time::timeout;
 
 use super::{
-    CacheKey, StoreError,
     connect::{self, ResponseInterceptor},
-    error::root_cause,
     extents::PieceName,
     format::MasterEncryptionKey,
     index::{self, ObjectIndex},
     keys::StoreSecrets,
 };
+use crate::{CacheKey, StoreError, error::root_cause};
 
 /// Timeout for requests that no client is waiting for.
 const BACKGROUND_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

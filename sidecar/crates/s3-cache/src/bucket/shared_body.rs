@@ -14,7 +14,8 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use tokio::{sync::watch, time::timeout};
 
-use super::{StoreError, blocks::PooledBlock};
+use super::blocks::PooledBlock;
+use crate::StoreError;
 
 /// How many of a response's most recent bytes are kept in memory, so that concurrent requests for the same
 /// object can read them. The first bytes of every response are buffered even if no such request exists yet.

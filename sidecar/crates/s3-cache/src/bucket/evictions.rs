@@ -11,12 +11,11 @@ use tokio::{
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
-    CacheKey, StoreError,
     extents::PieceName,
     index_writer::{EVICTION_RETRY_WINDOW, IndexWriter},
-    metrics::EvictionReason,
     store::{CacheStore, MAX_CONCURRENT_DELETES},
 };
+use crate::{CacheKey, StoreError, metrics::EvictionReason};
 
 /// Capacity of the eviction queue. It is large because a single `DeleteObjects` request from a client can
 /// invalidate 1,000 cached objects. If the queue is full, the eviction is dropped: the object stays cached

@@ -15,7 +15,8 @@ use ring::{
     hkdf::{HKDF_SHA256, Prk, Salt},
 };
 
-use super::{CacheKey, VersionId, extents::Extent};
+use super::extents::Extent;
+use crate::{CacheKey, VersionId};
 
 pub(super) const TAG_LEN: usize = MAX_TAG_LEN;
 /// Plaintext size of every block except the last.

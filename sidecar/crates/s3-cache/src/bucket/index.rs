@@ -18,10 +18,10 @@ use bytes::Bytes;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::{
-    CacheKey,
     extents::{Extent, Extents, PieceName},
     format::{AeadContext, MasterEncryptionKey, TAG_LEN},
 };
+use crate::{CacheKey, ObjectVersion};
 
 /// The last byte is the format version. An index with any other version is a cache miss.
 const MAGIC: [u8; 8] = *b"SIDECAR\x02";
@@ -35,23 +35,6 @@ pub(super) const MAX_INDEX_BYTES: usize = 256 << 10;
 /// After an object is replaced by a new version, the old version's data is kept this long, so that reads in
 /// progress can finish.
 pub(super) const OBSOLETE_PIECE_GRACE_PERIOD_SECS: u64 = 600;
-
-/// Identifies one version of an object.
-pub type VersionId = [u8; 16];
-
-/// One version of an object, as its origin describes it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ObjectVersion {
-    pub id: VersionId,
-    /// Size of the entire object in bytes.
-    pub size: u64,
-    /// Last-modified time in Unix seconds. A newer version replaces an older one.
-    pub modified: u64,
-    pub response_headers: Bytes,
-    /// Whether the stored response headers include every header that a client may ask for. When an index is
-    /// updated, complete headers replace incomplete ones.
-    pub has_complete_headers: bool,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ObjectIndex {
@@ -247,7 +230,7 @@ pub mod fuzzing {
     }
 
     /// Returns the index that is stored in the fuzz corpus.
-    pub(crate) fn sample_index() -> ObjectIndex {
+    pub(in crate::bucket) fn sample_index() -> ObjectIndex {
         let head = Bytes::from_static(b"the head");
         let version = ObjectVersion {
             id: [2; 16],

@@ -20,13 +20,15 @@ use sidecar_base::{
 };
 
 use super::{
-    CacheKey, CacheStoreMetrics, StoreError,
-    breaker::CircuitBreaker,
-    bucket::{Bucket, Download as Stored, PutCondition},
+    client::{Bucket, Download as Stored, PutCondition},
     keys::StoreSecrets,
     listing::ListedObject,
-    metrics::{self, AbandonReason, EvictionReason, StoreStats},
     object::CachedObject,
+};
+use crate::{
+    CacheKey, CacheStoreMetrics, StoreError,
+    breaker::CircuitBreaker,
+    metrics::{self, AbandonReason, EvictionReason, StoreStats},
 };
 
 /// Name of the S3 object that holds the cleanup schedule. It is also read to check that the store is
