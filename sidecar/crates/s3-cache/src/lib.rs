@@ -8,7 +8,7 @@ mod disk;
 mod error;
 mod metrics;
 
-use std::{fmt, str::FromStr};
+use std::fmt;
 
 use bytes::Bytes;
 
@@ -63,6 +63,12 @@ pub struct VerifyReport {
 }
 
 impl CacheKey {
+    /// Parses a key as it is displayed, in lowercase.
+    fn from_hex(text: &str) -> Option<Self> {
+        let key = hex::FromHex::from_hex(text).ok()?;
+        (!text.bytes().any(|digit| digit.is_ascii_uppercase())).then_some(Self(key))
+    }
+
     /// Returns the first 32 bits of the key, which is enough to tell most objects apart.
     fn short_hash(self) -> u32 {
         let [a, b, c, d, ..] = self.0;
@@ -73,27 +79,5 @@ impl CacheKey {
 impl fmt::Display for CacheKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
-    }
-}
-
-/// The string is not a hex-encoded cache key.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ParseCacheKeyError;
-
-impl FromStr for CacheKey {
-    type Err = ParseCacheKeyError;
-
-    fn from_str(text: &str) -> Result<Self, ParseCacheKeyError> {
-        let digits = text.as_bytes();
-        let is_lower_hex = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
-        if digits.len() != 64 || !digits.iter().all(is_lower_hex) {
-            return Err(ParseCacheKeyError);
-        }
-        let mut key = [0; 32];
-        for (byte, pair) in key.iter_mut().zip(digits.chunks(2)) {
-            let value = |digit: u8| if digit.is_ascii_digit() { digit - b'0' } else { digit - b'a' + 10 };
-            *byte = value(pair[0]) << 4 | value(pair[1]);
-        }
-        Ok(Self(key))
     }
 }

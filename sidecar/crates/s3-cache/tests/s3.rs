@@ -79,13 +79,13 @@ async fn run_scenario(minio: &Minio) {
             response_headers: head,
             has_complete_headers: true,
         };
-        let object = Arc::new(cache.new_object(key, version));
+        let object = Arc::new(CachedObject::new(key, version));
         // Two sidecars fill concurrently, and both update the index.
         let other = open_cache(minio, BUCKET, Minio::PASSWORD);
         let half = size / 2;
         for (cache, part) in [(&cache, 0..half), (&other, half..size)] {
             let object = if Arc::ptr_eq(cache, &other) {
-                Arc::new(other.new_object(key, object.version().clone()))
+                Arc::new(CachedObject::new(key, object.version().clone()))
             } else {
                 Arc::clone(&object)
             };

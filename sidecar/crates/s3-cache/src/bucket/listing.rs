@@ -73,5 +73,5 @@ pub(super) fn list_objects(bucket: &Bucket) -> impl Stream<Item = Result<Vec<Lis
 fn parse_path(bucket: &Bucket, name: &str) -> Option<(CacheKey, Option<PieceName>)> {
     let (key, part) = name.strip_prefix(&bucket.data_prefix)?.split_once('/')?;
     let piece = if part == INDEX_SUFFIX { None } else { Some(hex::decode(part).ok()?.try_into().ok()?) };
-    Some((key.parse().ok()?, piece))
+    Some((CacheKey::from_hex(key)?, piece))
 }

@@ -60,8 +60,8 @@ pub use self::{
     read::CacheRead,
 };
 use crate::{
-    CacheKey, CacheStoreMetrics, CacheUsage, ObjectVersion, StoreError, VerifyReport,
-    breaker::CircuitBreaker, metrics::EvictionReason,
+    CacheKey, CacheStoreMetrics, CacheUsage, StoreError, VerifyReport, breaker::CircuitBreaker,
+    metrics::EvictionReason,
 };
 
 /// Resolves when an index lookup has completed.
@@ -183,11 +183,6 @@ impl Cache {
         let limits = Arc::clone(&self.read_limits);
         let reader = ObjectReader { store, evictions, recent_reads: access_log, object, limits };
         CacheRead::start(&self.runtime, reader, range, queue_timeout)
-    }
-
-    /// Creates a cached object for which nothing is stored yet.
-    pub fn new_object(&self, key: CacheKey, version: ObjectVersion) -> CachedObject {
-        CachedObject::new(key, version)
     }
 
     /// Starts storing a response that carries `range` of an object. Returns `None` if the whole range is

@@ -136,7 +136,7 @@ impl CacheRead {
     }
 
     /// Returns a read that fails with [`StoreError::Down`] without contacting the store.
-    pub fn unavailable() -> Self {
+    pub(super) fn unavailable() -> Self {
         let (sender, receiver) = mpsc::channel(1);
         // Cannot fail: the channel has capacity for one message.
         let _ = sender.try_send(Err(StoreError::Down));

@@ -57,7 +57,7 @@ const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Selects the CAs to trust.
 #[derive(Debug, Clone)]
-pub enum TrustRoots {
+pub(crate) enum TrustRoots {
     /// Trusts only this PEM bundle, or the system roots if there is none.
     BundleOrSystem(Option<Vec<u8>>),
     /// Trusts the system roots plus this PEM bundle.
@@ -114,7 +114,7 @@ struct SdkConnector {
 }
 
 /// Returns a client that honors `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
-pub fn proxy_aware_client(trust: TrustRoots) -> SharedHttpClient {
+pub(crate) fn proxy_aware_client(trust: TrustRoots) -> SharedHttpClient {
     new_client(trust, true)
 }
 

@@ -119,7 +119,7 @@ pub(super) fn read_key_string(path: &str) -> Result<String, Problem> {
 }
 
 /// Reads a key file and trims surrounding whitespace, such as the newline that editors add.
-pub fn read_key(path: &str) -> Result<Vec<u8>, Problem> {
+pub(crate) fn read_key(path: &str) -> Result<Vec<u8>, Problem> {
     let bytes = watched_file::read(path, MAX_KEY_FILE_BYTES)?;
     let text = bytes.trim_ascii();
     if text.is_empty() { Err(empty_key_error(path)) } else { Ok(text.to_vec()) }

@@ -6,8 +6,8 @@
 mod clock;
 mod endpoint;
 mod environment;
-pub mod http;
-pub mod keys;
+pub(crate) mod http;
+pub(crate) mod keys;
 mod refresh;
 mod sts_endpoint;
 mod web_identity;

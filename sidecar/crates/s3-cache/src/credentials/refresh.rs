@@ -55,13 +55,13 @@ impl RefreshingCredentials {
     }
 
     /// Waits for the first fetch attempt to finish.
-    pub async fn wait_for_first_fetch(&self) {
+    pub(super) async fn wait_for_first_fetch(&self) {
         // Cannot fail: the sending task lives as long as `self`.
         let _ = self.status.clone().wait_for(|status| *status != FetchStatus::Pending).await;
     }
 
     /// Returns the error of the most recent fetch, if it failed.
-    pub fn last_error(&self) -> Option<String> {
+    pub(super) fn last_error(&self) -> Option<String> {
         match &*self.status.borrow() {
             FetchStatus::Failed(reason) => Some(reason.clone()),
             FetchStatus::Pending | FetchStatus::Succeeded => None,
@@ -69,7 +69,7 @@ impl RefreshingCredentials {
     }
 
     /// Returns the credentials unless they are missing or expired.
-    pub fn current(&self) -> Option<Arc<Credentials>> {
+    fn current(&self) -> Option<Arc<Credentials>> {
         self.current
             .load_full()
             .filter(|credentials| credentials.expiry().is_none_or(|expiry| expiry > SystemTime::now()))

@@ -22,7 +22,7 @@ async fn supports_virtual_hosted_style_addressing() {
     let cache = open("VirtualHost");
     let body = test_data(1000);
     assert_eq!(with_step_timeout("the store's response", cache.check_store_access()).await, Ok(()));
-    cache.start_fill(&new_object(&cache, key(1), b"", body.len()), 0..1000).unwrap().push(&body);
+    cache.start_fill(&new_object(key(1), b"", body.len()), 0..1000).unwrap().push(&body);
     wait_until("the object is stored", || s3.state().cache_index_keys().len() == 1).await;
     assert_eq!(read_object(&open("VirtualHost"), key(1)).await, Ok(Some(body)));
 }

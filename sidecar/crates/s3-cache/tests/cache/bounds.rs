@@ -17,7 +17,7 @@ const MIB: usize = 1 << 20;
 async fn stalled_store_buffers_only_one_piece() {
     let fixture = CacheFixture::new().await;
     fixture.s3.set_fault(Fault::HangOnWrites);
-    let object = new_object(&fixture.cache, key(1), b"", 100 * MIB);
+    let object = new_object(key(1), b"", 100 * MIB);
     let mut fill = fixture.cache.start_fill(&object, 0..100 * MIB as u64).unwrap();
     let bytes = test_data(4 * MIB);
     (0..25).for_each(|_| fill.push(&bytes));
@@ -30,7 +30,7 @@ async fn slow_store_is_filled_by_successive_readers() {
     let fixture = CacheFixture::new().await;
     let size = 40 * MIB;
     let body = test_data(40 * MIB);
-    let object = new_object(&fixture.cache, key(1), b"", size);
+    let object = new_object(key(1), b"", size);
     let mut readers = 0;
     while !object.is_stored(0..size as u64) {
         readers += 1;
@@ -53,7 +53,7 @@ async fn concurrent_fills_share_memory_limit() {
     let fixture = CacheFixture::with_settings(json!({"fillMemory": "16Mi"})).await;
     fixture.s3.set_fault(Fault::HangOnWrites);
     let start_fill = |key_byte| {
-        let object = new_object(&fixture.cache, key(key_byte), b"", 100 * MIB);
+        let object = new_object(key(key_byte), b"", 100 * MIB);
         let mut fill = fixture.cache.start_fill(&object, 0..100 * MIB as u64).unwrap();
         fill.push(&test_data(4 * MIB));
         fill
@@ -63,7 +63,7 @@ async fn concurrent_fills_share_memory_limit() {
     let abandoned = || fixture.metric("sidecar_cache_abandoned_fills_total{reason=\"no-memory\"}");
     assert_eq!(abandoned(), 2);
     drop(fills);
-    let object = new_object(&fixture.cache, key(6), b"", 4 * MIB);
+    let object = new_object(key(6), b"", 4 * MIB);
     wait_until("abandoned fills release their memory", || {
         fixture.cache.start_fill(&object, 0..4 * MIB as u64).is_some_and(|fill| fill.is_uploading_piece())
     })
@@ -74,7 +74,7 @@ async fn concurrent_fills_share_memory_limit() {
 async fn large_fill_starts_with_small_memory_limit() {
     for memory in ["1Mi", "256Ki"] {
         let fixture = CacheFixture::with_settings(json!({"fillMemory": memory})).await;
-        let object = new_object(&fixture.cache, key(1), b"", 100 * MIB);
+        let object = new_object(key(1), b"", 100 * MIB);
         assert!(
             fixture.cache.start_fill(&object, 0..100 * MIB as u64).unwrap().is_uploading_piece(),
             "{memory}"
@@ -85,7 +85,7 @@ async fn large_fill_starts_with_small_memory_limit() {
 #[tokio::test]
 async fn duplicate_concurrent_fills_are_rejected() {
     let fixture = CacheFixture::new().await;
-    let object = new_object(&fixture.cache, key(1), b"", 10);
+    let object = new_object(key(1), b"", 10);
     let start_fill = || fixture.cache.start_fill(&object, 0..10);
     let first = start_fill().unwrap();
     assert!(start_fill().is_none());

@@ -41,7 +41,7 @@ async fn failing_store_is_bypassed_until_recovery() {
         let start = Instant::now();
         for _ in 0..100 {
             assert_eq!(read_object(&fixture.cache, key(1)).await, Err(StoreError::Down));
-            assert!(fixture.cache.start_fill(&new_object(&fixture.cache, key(2), b"", 10), 0..10).is_none());
+            assert!(fixture.cache.start_fill(&new_object(key(2), b"", 10), 0..10).is_none());
         }
         assert!(start.elapsed() < Duration::from_secs(1), "{fault:?}: {:?}", start.elapsed());
         wait_until("the metric reports the store as down", || {
@@ -77,7 +77,7 @@ async fn full_store_still_serves_reads() {
     fixture.s3.set_fault(Fault::RejectWrites(507, "XMinioStorageFull"));
     let failed_fills = || fixture.metric("sidecar_cache_abandoned_fills_total{reason=\"failed\"}");
     for attempt in 1..=3 {
-        let object = new_object(&fixture.cache, key(2), b"", BLOCK_SIZE);
+        let object = new_object(key(2), b"", BLOCK_SIZE);
         fixture.cache.start_fill(&object, 0..BLOCK_SIZE as u64).unwrap().push(&test_data(BLOCK_SIZE));
         wait_until("the fill fails", || failed_fills() == attempt).await;
     }
@@ -85,7 +85,7 @@ async fn full_store_still_serves_reads() {
         fixture.metric("sidecar_cache_store_up{operation=\"fill\"}") == 0
     })
     .await;
-    let other = new_object(&fixture.cache, key(3), b"", 1);
+    let other = new_object(key(3), b"", 1);
     assert!(fixture.cache.start_fill(&other, 0..1).is_none());
     assert!(read_object(&fixture.cache, key(1)).await.unwrap().is_some());
     fixture.s3.set_fault(None);
@@ -116,7 +116,7 @@ async fn slow_client_is_not_store_failure() {
     let fixture = CacheFixture::new().await;
     fixture.s3.set_fault(Fault::UploadTimeout);
     for attempt in 1..=4 {
-        let object = new_object(&fixture.cache, key(attempt), b"", 3 * BLOCK_SIZE);
+        let object = new_object(key(attempt), b"", 3 * BLOCK_SIZE);
         let mut fill =
             fixture.cache.start_fill(&object, 0..3 * BLOCK_SIZE as u64).expect("the store should be up");
         fill.push(&test_data(BLOCK_SIZE));
@@ -137,7 +137,7 @@ async fn throttled_probe_keeps_store_up() {
     wait_until("the initial probe is sent", has_probed).await;
     // The probe's response arrives before the response to this later request.
     assert_eq!(read_object(&cache, key(1)).await.unwrap(), None);
-    assert!(cache.start_fill(&new_object(&cache, key(1), b"", 10), 0..10).is_some());
+    assert!(cache.start_fill(&new_object(key(1), b"", 10), 0..10).is_some());
 }
 
 #[tokio::test]

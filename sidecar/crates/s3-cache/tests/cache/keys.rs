@@ -36,7 +36,7 @@ fn write_key_files() -> TempDir {
 
 async fn store_object(cache: &Arc<Cache>, s3: &MockS3, key_byte: u8) {
     let before = s3.state().cache_index_keys().len();
-    cache.start_fill(&new_object(cache, key(key_byte), b"", 4), 0..4).unwrap().push(b"body");
+    cache.start_fill(&new_object(key(key_byte), b"", 4), 0..4).unwrap().push(b"body");
     wait_until("the object is stored", || s3.state().cache_index_keys().len() > before).await;
 }
 

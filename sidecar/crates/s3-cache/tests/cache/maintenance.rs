@@ -72,7 +72,7 @@ async fn cleanup_evicts_least_recently_used_objects() {
 async fn upload_timeout_abandons_fill() {
     let fixture = CacheFixture::new().await;
     fixture.s3.set_fault(Fault::HangOnWrites);
-    let object = new_object(&fixture.cache, key(1), b"", OBJECT_SIZE);
+    let object = new_object(key(1), b"", OBJECT_SIZE);
     fixture.cache.start_fill(&object, 0..OBJECT_SIZE as u64).unwrap().push(&test_data(OBJECT_SIZE));
     let is_upload = |(method, name): &(Method, String)| method == Method::PUT && !name.contains("-janitor/");
     wait_until("the upload starts", || fixture.s3.state().requests.iter().any(is_upload)).await;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use sidecar_s3_cache::{Cache, CacheStoreMetrics, ObjectVersion};
+use sidecar_s3_cache::{Cache, CacheStoreMetrics, CachedObject, ObjectVersion};
 use testkit::s3::Fault;
 
 use crate::support::{
@@ -37,7 +37,7 @@ async fn range_reads_span_partial_fills() {
     let fixture = CacheFixture::new().await;
     let size = 12 * MIB;
     let body = test_data(12 * MIB);
-    let object = new_object(&fixture.cache, key(1), b"head", size);
+    let object = new_object(key(1), b"head", size);
     // The parts are out of order and overlap data that is already stored.
     for part in [5 * MIB..8 * MIB, MIB..5 * MIB + 5, 7 * MIB..11 * MIB] {
         fixture.fill(&object, &body, part).await;
@@ -70,7 +70,7 @@ async fn concurrent_fills_from_several_sidecars_merge() {
     let fill = |(n, cache): (usize, &Arc<Cache>)| {
         let range = n * 4 * MIB..(n + 1) * 4 * MIB;
         let mut fill = cache
-            .start_fill(&new_object(cache, key(1), b"head", size), range.start as u64..range.end as u64)
+            .start_fill(&new_object(key(1), b"head", size), range.start as u64..range.end as u64)
             .unwrap();
         fill.push(&body[range]);
     };
@@ -87,7 +87,7 @@ async fn fill_works_without_conditional_writes() {
     let fixture = CacheFixture::new().await;
     fixture.s3.set_fault(Fault::NoConditionalWrites);
     let body = test_data(8 * MIB);
-    let object = new_object(&fixture.cache, key(1), b"", body.len());
+    let object = new_object(key(1), b"", body.len());
     fixture.fill(&object, &body, 0..4 * MIB).await;
     fixture.fill(&object, &body, 4 * MIB..8 * MIB).await;
     assert!(read_object(&fixture.cache, key(1)).await.unwrap().unwrap() == body);
@@ -98,7 +98,7 @@ async fn interrupted_fill_keeps_complete_pieces() {
     let fixture = CacheFixture::new().await;
     let size = 12 * MIB;
     let body = test_data(12 * MIB);
-    let object = new_object(&fixture.cache, key(1), b"", size);
+    let object = new_object(key(1), b"", size);
     let mut fill = fixture.cache.start_fill(&object, 0..size as u64).unwrap();
     for count in 1..=2 {
         fill.push(&body[(count - 1) * 4 * MIB..count * 4 * MIB]);
@@ -170,7 +170,7 @@ async fn shutdown_completes_pending_deletes() {
 #[tokio::test]
 async fn object_evicted_during_fill_is_not_indexed() {
     let fixture = CacheFixture::new().await;
-    let object = new_object(&fixture.cache, key(1), b"", 4);
+    let object = new_object(key(1), b"", 4);
     let mut fill = fixture.cache.start_fill(&object, 0..4).unwrap();
     fixture.cache.evict(key(1));
     wait_until("the eviction completes", || {
@@ -193,7 +193,7 @@ async fn newer_version_replaces_older() {
         response_headers: "second".into(),
         ..first.version().clone()
     };
-    let second = Arc::new(fixture.cache.new_object(key(1), version));
+    let second = Arc::new(CachedObject::new(key(1), version));
     let mut fill = fixture.cache.start_fill(&second, 0..3).unwrap();
     fill.push(b"two");
     let replaced = async { while read_object(&fixture.cache, key(1)).await.unwrap().unwrap() != b"two" {} };
@@ -208,7 +208,7 @@ async fn calls_from_other_threads_do_not_block() {
     let cache = Arc::clone(&fixture.cache);
     // Joining the thread blocks the runtime, so none of these calls may wait for it.
     let thread = std::thread::spawn(move || {
-        let object = new_object(&cache, key(1), b"", 4);
+        let object = new_object(key(1), b"", 4);
         let mut fill = cache.start_fill(&object, 0..4).unwrap();
         fill.push(b"body");
         cache.evict(key(2));
@@ -224,7 +224,7 @@ async fn shutdown_completes_pending_fills() {
     let fixture = CacheFixture::new().await;
     let other = Cache::open(&cache_settings(&fixture.s3, json!({})), &CacheStoreMetrics::default()).unwrap();
     let body = test_data(4 * MIB);
-    let object = new_object(&other, key(1), b"", body.len());
+    let object = new_object(key(1), b"", body.len());
     other.start_fill(&object, 0..body.len() as u64).unwrap().push(&body);
     with_step_timeout("pending writes to finish", other.flush()).await;
     drop(other);

@@ -21,7 +21,7 @@ async fn start_unstored_fill() -> (CacheFixture, Arc<CachedObject>, Vec<u8>, Fil
     let fixture = CacheFixture::new().await;
     fixture.s3.set_fault(Fault::HangOnWrites);
     let body = test_data(12 * MIB);
-    let object = new_object(&fixture.cache, key(1), b"", 12 * MIB);
+    let object = new_object(key(1), b"", 12 * MIB);
     let fill = fixture.cache.start_fill(&object, 0..12 * MIB as u64).unwrap();
     (fixture, object, body, fill)
 }
@@ -72,7 +72,7 @@ async fn readers_share_in_flight_body() {
 async fn lagging_reader_continues_from_store() {
     let fixture = CacheFixture::new().await;
     let body = test_data(24 * MIB);
-    let object = new_object(&fixture.cache, key(1), b"", 24 * MIB);
+    let object = new_object(key(1), b"", 24 * MIB);
     let mut fill = fixture.cache.start_fill(&object, 0..24 * MIB as u64).unwrap();
     fill.push(&body[..MIB]);
     let mut slow = fixture.cache.read(&object, 0..24 * MIB as u64);
@@ -125,7 +125,7 @@ async fn shared_read_timeout_on_stalled_or_slow_fill() {
     for has_backpressure in [false, true] {
         let fixture = CacheFixture::with_settings(json!({"timeout": "50ms"})).await;
         let body = test_data(4 * MIB);
-        let object = new_object(&fixture.cache, key(1), b"", 4 * MIB);
+        let object = new_object(key(1), b"", 4 * MIB);
         let mut fill = fixture.cache.start_fill(&object, 0..4 * MIB as u64).unwrap();
         let mut reader = fixture.cache.read(&object, 0..4 * MIB as u64);
         // A fill under backpressure loses its readers even though data keeps arriving.
@@ -154,7 +154,7 @@ async fn fills_reclaim_memory_from_shared_blocks() {
     let fixture = CacheFixture::with_settings(json!({"fillMemory": "16Mi"})).await;
     fixture.s3.set_fault(Fault::HangOnWrites);
     let start_fill = |key_byte| {
-        let object = new_object(&fixture.cache, key(key_byte), b"", 4 * MIB);
+        let object = new_object(key(key_byte), b"", 4 * MIB);
         let mut fill = fixture.cache.start_fill(&object, 0..4 * MIB as u64).unwrap();
         fill.push(&test_data(4 * MIB));
         object

@@ -54,7 +54,7 @@ impl CacheFixture {
 
     /// Stores a complete object and waits until it is visible to other sidecars.
     pub(crate) async fn store(&self, key: CacheKey, head: &[u8], body: &[u8]) -> Arc<CachedObject> {
-        let object = new_object(&self.cache, key, head, body.len());
+        let object = new_object(key, head, body.len());
         self.fill(&object, body, 0..body.len()).await;
         object
     }
@@ -109,7 +109,7 @@ impl CacheFixture {
 }
 
 /// Creates an object version that is not stored yet.
-pub(crate) fn new_object(cache: &Cache, key: CacheKey, head: &[u8], size: usize) -> Arc<CachedObject> {
+pub(crate) fn new_object(key: CacheKey, head: &[u8], size: usize) -> Arc<CachedObject> {
     let head = bytes::Bytes::copy_from_slice(head);
     let version = ObjectVersion {
         id: [1; 16],
@@ -118,7 +118,7 @@ pub(crate) fn new_object(cache: &Cache, key: CacheKey, head: &[u8], size: usize)
         response_headers: head,
         has_complete_headers: false,
     };
-    Arc::new(cache.new_object(key, version))
+    Arc::new(CachedObject::new(key, version))
 }
 
 /// Looks up an object in the store.
