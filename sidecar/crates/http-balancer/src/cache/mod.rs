@@ -8,23 +8,20 @@
 
 mod answer;
 mod body;
-mod caches;
 mod collapse;
 mod compose;
 mod control;
-mod copy;
 mod deletion;
 mod form;
 mod forward;
 mod grants;
 mod key;
-mod latency;
-mod origin;
 mod path;
 mod public;
 mod range_readers;
 mod record;
 mod request;
+mod storage;
 mod trust;
 mod vary;
 mod version;
@@ -47,17 +44,19 @@ use sidecar_s3_cache::{
 };
 use tokio::sync::oneshot;
 
-pub use self::caches::CacheRegistry;
+pub use self::storage::registry::CacheRegistry;
 use self::{
-    caches::{DiskTier, PendingCache},
     collapse::PendingMisses,
-    copy::CacheFillTap,
     grants::Grants,
-    latency::LatencyTracker,
-    origin::OriginIdentity,
     public::PublicPrefixes,
     range_readers::RangeReaders,
     record::ObjectRecord,
+    storage::{
+        fill::CacheFillTap,
+        latency::LatencyTracker,
+        origin::OriginIdentity,
+        registry::{DiskTier, PendingCache},
+    },
     trust::RevalidationTrust,
     version::{StoragePolicy, VersionMetadata},
 };
@@ -140,7 +139,7 @@ impl HttpCacheLayer {
         if let Some(previous) = previous {
             previous.grants.revoke_all();
             if previous.settings == *settings
-                && previous.origin.backends_digest == origin::hash_backends(listener)
+                && previous.origin.backends_digest == storage::origin::hash_backends(listener)
             {
                 return Ok(Arc::clone(previous));
             }

@@ -17,9 +17,9 @@ use crate::{
     cache::{
         answer::Answer,
         compose::{self, CachedResponseParts},
-        copy::CacheFillTap,
         key,
         record::ObjectRecord,
+        storage::fill::CacheFillTap,
     },
     metrics::CacheResult,
     stream::CachedBodyStream,

@@ -6,18 +6,18 @@ use sidecar_s3_cache::{DiskFill, Fill};
 
 use crate::stream::BodyTap;
 
-pub(super) struct CacheFillTap {
+pub(in crate::cache) struct CacheFillTap {
     bucket: Option<Fill>,
     disk: Option<DiskFill>,
 }
 
 impl CacheFillTap {
     /// Returns `None` if neither tier needs the body.
-    pub(super) fn new(bucket: Option<Fill>, disk: Option<DiskFill>) -> Option<Self> {
+    pub(in crate::cache) fn new(bucket: Option<Fill>, disk: Option<DiskFill>) -> Option<Self> {
         (bucket.is_some() || disk.is_some()).then_some(Self { bucket, disk })
     }
 
-    pub(super) fn is_storing(&self) -> bool {
+    pub(in crate::cache) fn is_storing(&self) -> bool {
         self.disk.is_some() || self.bucket.as_ref().is_some_and(Fill::will_store_piece)
     }
 }

@@ -13,7 +13,7 @@ const MAX_CONSECUTIVE_LOOKUP_MISSES: u32 = 32;
 
 /// Moving averages of the time to first byte, in microseconds. Zero means that there is no sample yet.
 #[derive(Debug, Default)]
-pub(super) struct LatencyTracker {
+pub(in crate::cache) struct LatencyTracker {
     store_micros: AtomicU32,
     origin_micros: AtomicU32,
     consecutive_misses: AtomicU32,
@@ -21,19 +21,19 @@ pub(super) struct LatencyTracker {
 
 impl LatencyTracker {
     /// Records the latency and outcome of an index lookup.
-    pub(super) fn record_lookup(&self, latency: Duration, is_hit: bool) {
+    pub(in crate::cache) fn record_lookup(&self, latency: Duration, is_hit: bool) {
         update_average(&self.store_micros, latency);
         let misses = if is_hit { 0 } else { self.consecutive_misses.load(Relaxed).saturating_add(1) };
         self.consecutive_misses.store(misses, Relaxed);
     }
 
-    pub(super) fn record_origin_response(&self, latency: Duration) {
+    pub(in crate::cache) fn record_origin_response(&self, latency: Duration) {
         update_average(&self.origin_micros, latency);
     }
 
     /// Returns how long a request may wait for the store, or `None` if it should go to the origin
     /// immediately.
-    pub(super) fn max_lookup_wait(&self) -> Option<Duration> {
+    pub(in crate::cache) fn max_lookup_wait(&self) -> Option<Duration> {
         let store = self.store_micros.load(Relaxed);
         let limit = self.origin_micros.load(Relaxed) / MIN_STORE_SPEEDUP_OVER_ORIGIN;
         let is_worthwhile = store > 0

@@ -9,11 +9,11 @@ use sha2::{Digest, Sha256};
 use sidecar_s3_cache::{Cache, OriginId};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::vary::{BackendsSalt, truncate_digest};
+use crate::cache::vary::{BackendsSalt, truncate_digest};
 
-pub(super) struct OriginIdentity {
+pub(in crate::cache) struct OriginIdentity {
     listener: String,
-    pub(super) backends_digest: [u8; 32],
+    pub(in crate::cache) backends_digest: [u8; 32],
     id: Arc<ArcSwap<OriginId>>,
     /// Updates `id` from the bucket.
     follower: OnceLock<AbortOnDropHandle<()>>,
@@ -22,7 +22,7 @@ pub(super) struct OriginIdentity {
 impl OriginIdentity {
     /// Without a bucket, the ID derives from the listener's name. With one, it is that of the `previous`
     /// configuration or derives from the backends, until [`Self::follow_bucket`] finds the recorded one.
-    pub(super) fn new(listener: &HttpListener, has_bucket: bool, previous: Option<&Self>) -> Self {
+    pub(in crate::cache) fn new(listener: &HttpListener, has_bucket: bool, previous: Option<&Self>) -> Self {
         let backends_digest = hash_backends(listener);
         let id = match has_bucket {
             true => previous.map_or(backends_digest, Self::id),
@@ -33,7 +33,7 @@ impl OriginIdentity {
     }
 
     /// Starts using the ID that is recorded in the bucket, unless that has already started.
-    pub(super) fn follow_bucket(&self, bucket: &Cache) {
+    pub(in crate::cache) fn follow_bucket(&self, bucket: &Cache) {
         self.follower.get_or_init(|| {
             let id = Arc::clone(&self.id);
             bucket.follow_origin_id(self.listener.clone(), self.id(), move |recorded| {
@@ -42,16 +42,16 @@ impl OriginIdentity {
         });
     }
 
-    pub(super) fn id(&self) -> OriginId {
+    pub(in crate::cache) fn id(&self) -> OriginId {
         **self.id.load()
     }
 
-    pub(super) fn salt(&self) -> BackendsSalt {
+    pub(in crate::cache) fn salt(&self) -> BackendsSalt {
         BackendsSalt(truncate_digest(self.id()) ^ truncate_digest(self.backends_digest))
     }
 }
 
-pub(super) fn hash_backends(listener: &HttpListener) -> [u8; 32] {
+pub(in crate::cache) fn hash_backends(listener: &HttpListener) -> [u8; 32] {
     let mut digest = Sha256::new();
     for site in &listener.sites {
         // Serializing configuration types cannot fail.

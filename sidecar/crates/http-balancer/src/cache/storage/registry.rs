@@ -22,19 +22,19 @@ use tokio_util::{
     task::TaskTracker,
 };
 
-use super::trust::RevalidationTrust;
+use crate::cache::trust::RevalidationTrust;
 
 /// A cache that opens as soon as its encryption key files are valid. Opening is deferred because the Secret
 /// that holds the keys may be created after the pod.
 #[derive(Default)]
-pub(super) struct PendingCache {
+pub(in crate::cache) struct PendingCache {
     cache: OnceLock<OpenTier<Cache>>,
     /// The most recent error from loading the key files.
     last_error: Mutex<String>,
 }
 
 impl PendingCache {
-    pub(super) fn get(&self) -> Option<&Arc<Cache>> {
+    pub(in crate::cache) fn get(&self) -> Option<&Arc<Cache>> {
         self.cache.get().map(|tier| &tier.cache)
     }
 
@@ -83,11 +83,11 @@ impl PendingCache {
 }
 
 /// A listener's disk tier, or the reason why it has none despite its settings.
-pub(super) type DiskTier = Result<Arc<OpenTier<DiskCache>>, Arc<String>>;
+pub(in crate::cache) type DiskTier = Result<Arc<OpenTier<DiskCache>>, Arc<String>>;
 
 /// A bucket or disk tier that is in use. Dropping it starts its final flush.
-pub(super) struct OpenTier<T> {
-    pub(super) cache: Arc<T>,
+pub(in crate::cache) struct OpenTier<T> {
+    pub(in crate::cache) cache: Arc<T>,
     _in_use: DropGuard,
 }
 
@@ -157,7 +157,7 @@ impl CacheRegistry {
     }
 
     /// Creates a listener's record of trusted backends, whose problems are reported while it is in use.
-    pub(super) fn new_trust(&self) -> Arc<RevalidationTrust> {
+    pub(in crate::cache) fn new_trust(&self) -> Arc<RevalidationTrust> {
         let trust = Arc::new(RevalidationTrust::new());
         let mut state = self.state.lock();
         state.listener_trusts.retain(|trust| trust.strong_count() > 0);
@@ -175,7 +175,11 @@ impl CacheRegistry {
 
     /// Returns the disk tier of a listener, opening it if necessary, or `None` if it is disabled. Fails if its
     /// threads cannot be started.
-    pub(super) fn open_disk(&self, cache: &config::Cache, listener: &str) -> io::Result<Option<DiskTier>> {
+    pub(in crate::cache) fn open_disk(
+        &self,
+        cache: &config::Cache,
+        listener: &str,
+    ) -> io::Result<Option<DiskTier>> {
         let mut state = self.state.lock();
         state.open_disks.retain(|(_, disk)| disk.strong_count() > 0);
         state.disk_problems.retain(|problem| problem.strong_count() > 0);
@@ -206,7 +210,7 @@ impl CacheRegistry {
 
     /// Returns the bucket tier for `settings`, opening it if necessary. Fails if the cache thread cannot be
     /// started.
-    pub(super) fn open(&self, settings: &config::Cache) -> io::Result<Arc<PendingCache>> {
+    pub(in crate::cache) fn open(&self, settings: &config::Cache) -> io::Result<Arc<PendingCache>> {
         let mut state = self.state.lock();
         let runtime = state.runtime()?;
         let open = &mut state.open_caches;
