@@ -1,12 +1,15 @@
-//! The in-memory record of a cached object: its HTTP metadata and the parts of it that are in the bucket.
+//! The in-memory record of a cached object: its HTTP metadata and the parts of it that other sidecars share.
 
 use std::{
+    ops::Range,
     sync::Arc,
     time::{Instant, SystemTime},
 };
 
 use sidecar_http_types::message::{HeaderFields, RequestHead, ResponseHead};
-use sidecar_s3_cache::{CachedObject, ObjectVersion, PendingLookup, VersionId};
+use sidecar_s3_cache::{
+    CacheKey, CachedObject, MAX_RESPONSE_HEADERS_BYTES, ObjectVersion, PendingLookup, VersionId,
+};
 
 use super::{
     compose,
@@ -39,6 +42,37 @@ impl ObjectRecord {
             looked_up_at: Instant::now(),
             pending_lookup: None,
         })
+    }
+
+    /// Returns `None` if the headers are too large. `same` is an earlier record of this version, whose stored
+    /// bytes are kept.
+    pub(super) fn from_response(
+        key: CacheKey,
+        version: VersionMetadata,
+        response: &ResponseHead,
+        same: Option<&Self>,
+        now: SystemTime,
+    ) -> Option<Self> {
+        let head = compose::build_stored_head(response, version.size, version.has_checksums);
+        let stored = ObjectVersion {
+            id: version.store_version_id(),
+            size: version.size,
+            modified: version.last_modified_secs(),
+            response_headers: version.encode_head(&head, now).into(),
+            has_complete_headers: version.has_checksums,
+        };
+        let object = match same {
+            _ if stored.response_headers.len() > MAX_RESPONSE_HEADERS_BYTES => return None,
+            Some(same) => same.object.with_version(stored),
+            None => CachedObject::new(key, stored),
+        };
+        Some(Self { version, ..Self::from_stored(object)? })
+    }
+
+    /// Returns `true` if `range` is in the copy that sidecars share, or is being written to it.
+    pub(super) fn is_shared(&self, range: &Range<u64>) -> bool {
+        let object = &self.object;
+        if range.is_empty() { !object.is_empty() } else { object.can_serve_without_origin(range.clone()) }
     }
 
     pub(super) fn id(&self) -> VersionId {

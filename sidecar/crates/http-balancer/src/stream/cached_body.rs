@@ -23,10 +23,6 @@ pub(crate) enum CachedBodyStream {
 }
 
 impl CachedBodyStream {
-    pub(crate) fn from_buffer(buffer: Option<Buffer>) -> Self {
-        Self::Buffered(buffer)
-    }
-
     /// Waits for the first bytes. A small body is read whole, so that it is sent in one write with the head.
     pub(crate) async fn from_disk(mut reader: DiskRead) -> Result<Self, StoreError> {
         let Some(length) =
@@ -39,10 +35,6 @@ impl CachedBodyStream {
         reader.read_all(&mut buffer.spare_mut()[..length]).await?;
         buffer.mark_filled(length);
         Ok(Self::Buffered(Some(buffer)))
-    }
-
-    pub(crate) fn from_bucket(reader: CacheRead) -> Self {
-        Self::Bucket { reader, block: Bytes::new() }
     }
 
     /// Takes the bytes that have already been read.

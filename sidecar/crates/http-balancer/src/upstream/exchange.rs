@@ -58,8 +58,8 @@ impl UpstreamExchange {
     }
 
     /// Also writes the response body to `copy`, to fill the cache.
-    pub(crate) fn with_body_tap(self, copy: Box<dyn BodyTap>) -> Self {
-        Self { body_tap: Some(copy), ..self }
+    pub(crate) fn with_body_tap(self, tap: Option<impl BodyTap + 'static>) -> Self {
+        Self { body_tap: tap.map(|tap| Box::new(tap) as _), ..self }
     }
 
     pub(crate) fn take_body_tap(&mut self) -> Option<Box<dyn BodyTap>> {

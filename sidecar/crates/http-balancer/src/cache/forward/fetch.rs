@@ -4,14 +4,13 @@
 //! starts. Otherwise the request is forwarded unchanged, and the object is looked up in the store's index at
 //! the same time.
 
-use std::{mem, pin::pin, sync::Arc, time::Duration};
+use std::{mem, pin::pin, sync::Arc, time::SystemTime};
 
 use sidecar_http_types::message::{RequestEdits, ResponseHead};
-use tokio::time::timeout;
 
 use super::{
     CacheForwarder,
-    serve::{PendingRead, ServeReason, is_in_bucket},
+    serve::{PendingRead, ServeReason},
 };
 use crate::{
     cache::{
@@ -20,7 +19,8 @@ use crate::{
         control::CacheControl,
         record::ObjectRecord,
         request::{CacheAction, RequestedRange},
-        storage::fill::CacheFillTap,
+        storage::{CacheFillTap, ReadMode},
+        version::{StoragePolicy, VersionMetadata},
     },
     metrics::CacheResult,
     upstream::{ForwardError, UpstreamExchange, UpstreamRequest, body_range},
@@ -29,9 +29,6 @@ use crate::{
 /// Minimum body size for abandoning the origin's response and reading the body from the cache instead. Doing
 /// so closes the backend connection.
 const MIN_BYTES_TO_PREFER_CACHED_BODY: u64 = 4 << 20;
-
-/// After a start, misses wait this long in total for the disk tier to load its index.
-const MAX_LOAD_WAIT: Duration = Duration::from_secs(1);
 
 impl CacheForwarder<'_> {
     pub(super) async fn fetch(&mut self, action: CacheAction) -> Result<UpstreamExchange, ForwardError> {
@@ -52,7 +49,7 @@ impl CacheForwarder<'_> {
         if !may_store || self.is_public {
             // Start the lookup now, so that the next request or an outage does not have to wait for it.
             self.select_record();
-            let _ = self.cache.start_index_lookup(self.key);
+            let _ = self.storage.start_index_lookup(self.key);
         }
         let exchange = self.send_to_origin().await?;
         self.cache.record_result(CacheResult::Bypass);
@@ -60,7 +57,7 @@ impl CacheForwarder<'_> {
             return Ok(self.forward_and_store(exchange, MissReason::Unusable));
         }
         self.select_key_for_response();
-        self.cache.evict_if_outdated(self.key, self.response);
+        self.storage.evict_if_outdated(self.key, self.response);
         self.record_grant(self.response);
         Ok(exchange)
     }
@@ -68,11 +65,14 @@ impl CacheForwarder<'_> {
     async fn fetch_cacheable(&mut self, requested: RequestedRange) -> Result<UpstreamExchange, ForwardError> {
         let cache = self.cache;
         let mut pending = self.find_revalidatable();
-        if pending.is_none() && self.wait_for_indexes().await {
+        let deadlines = &self.client.deadlines;
+        if pending.is_none()
+            && deadlines.with_total_timeout(self.storage.wait_for_indexes(self.key)).await != Some(false)
+        {
             pending = self.find_revalidatable();
         }
         let mut _leader = None;
-        if pending.is_none() && cache.disk().is_some() {
+        if pending.is_none() && self.storage.serves_fills_at_once() {
             match cache.pending_misses.join(self.primary_key, requested) {
                 MissRole::Leader(guard) => _leader = Some(guard),
                 MissRole::Follower(leader) => {
@@ -109,25 +109,7 @@ impl CacheForwarder<'_> {
         if !is_applicable || self.request().signature().covers(name) {
             return None;
         }
-        Some((self.start_read(&record)?, [name, b": ", value, b"\r\n"].concat()))
-    }
-
-    /// Looks the object up in the bucket, and waits briefly for that and for the disk's index. Returns `true`
-    /// if it waited.
-    async fn wait_for_indexes(&mut self) -> bool {
-        let deadlines = &self.client.deadlines;
-        let loading = self.cache.disk().filter(|disk| !disk.is_loaded());
-        if let Some(disk) = loading {
-            let max_wait = MAX_LOAD_WAIT.saturating_sub(disk.time_since_open());
-            let _ = deadlines.with_total_timeout(timeout(max_wait, disk.wait_until_loaded())).await;
-            self.cache.object_record(&self.key);
-        }
-        let lookup = self.cache.start_index_lookup(self.key).zip(self.cache.latency.max_lookup_wait());
-        let has_waited = loading.is_some() || lookup.is_some();
-        if let Some((lookup, max_wait)) = lookup {
-            let _ = deadlines.with_total_timeout(timeout(max_wait, lookup)).await;
-        }
-        has_waited
+        Some((self.start_read(&record, ReadMode::Confirmed)?, [name, b": ", value, b"\r\n"].concat()))
     }
 
     /// Revalidates a cached object with the origin while the read from the cache is in progress.
@@ -145,14 +127,14 @@ impl CacheForwarder<'_> {
             self.variant_key(&cached).filter(|_| self.is_public && self.key == self.primary_key)
         {
             // Another sidecar may have stored this request's own variant.
-            let _ = self.cache.start_index_lookup(variant);
+            let _ = self.storage.start_index_lookup(variant);
         }
         let extra = [self.upstream_request.edits.extra_lines, condition].concat();
         let upstream_request = UpstreamRequest {
             edits: RequestEdits { extra_lines: &extra, ..self.upstream_request.edits },
             ..self.upstream_request
         };
-        let exchange = pending.prefetch_during(pin!(self.send(upstream_request))).await?;
+        let exchange = pending.body.prefetch_during(pin!(self.send(upstream_request))).await?;
         if self.response.status == 412 && self.request().fields.get("if-match").is_some() {
             // Either the object has changed, or the origin rejects the client's `If-Match` combined with our
             // `If-None-Match`.
@@ -164,7 +146,7 @@ impl CacheForwarder<'_> {
         if self.response.status != 304 {
             drop(pending);
             // A concurrent request may already be storing the new version.
-            if self.cache.disk().is_some()
+            if self.storage.serves_fills_at_once()
                 && let Some(cached_body) = self.try_read_cached_body_instead(&exchange).await
             {
                 return Ok(cached_body);
@@ -187,12 +169,7 @@ impl CacheForwarder<'_> {
             self.grant(&update);
             return Ok(exchange);
         }
-        if self.cache.is_store_healthy() && !self.cache.can_read_store() {
-            return self.fall_back_to_origin(MissReason::Busy).await;
-        }
-        // The read failed, so other parts of the object may be missing too. Reload the index.
-        let _ = self.cache.force_index_lookup(self.key);
-        self.fall_back_to_origin(MissReason::Partial).await
+        self.fall_back_to_origin(self.storage.handle_failed_read(self.key)).await
     }
 
     /// Forwards a request for cached bytes unchanged. A large body still comes from the cache.
@@ -215,7 +192,7 @@ impl CacheForwarder<'_> {
     /// cache.
     async fn forward_unmodified(&mut self) -> Result<UpstreamExchange, ForwardError> {
         let exchange = self.send_to_origin().await?;
-        if self.cache.is_still_too_small_to_cache(&self.key, self.response) {
+        if self.storage.is_still_too_small_to_cache(&self.key, self.response) {
             self.response.add_header("Cache-Status", MissReason::NotCached.cache_status(false));
             self.cache.record_result(CacheResult::Miss);
             return Ok(exchange);
@@ -231,19 +208,8 @@ impl CacheForwarder<'_> {
     /// Determines why the cache did not serve the request, after the origin has responded.
     fn miss_reason(&mut self) -> MissReason {
         let Some(cached) = self.select_record() else { return MissReason::NotCached };
-        let is_on_disk = self.cache.disk_object(&cached).is_some();
-        match self.evaluate(&cached) {
-            _ if !is_on_disk && cached.object.is_empty() => MissReason::NotCached,
-            _ if !cached.version.is_strong => MissReason::Stale,
-            None => MissReason::Unusable,
-            Some(_) if is_on_disk && self.cache.disk().is_some_and(|disk| !disk.are_reads_enabled()) => {
-                MissReason::StoreDown
-            }
-            Some(answer) if !is_in_bucket(&cached, &answer) => MissReason::Partial,
-            Some(_) if !self.cache.is_store_healthy() => MissReason::StoreDown,
-            Some(_) if !self.cache.can_read_store() => MissReason::Busy,
-            Some(_) => MissReason::Unusable,
-        }
+        let range = self.evaluate(&cached).map(|answer| answer.body_range(cached.version.size));
+        self.storage.miss_reason(&cached, range)
     }
 
     /// Starts reading the body of the origin's response from the cache, if it is cached and large enough to
@@ -258,8 +224,8 @@ impl CacheForwarder<'_> {
         if !version.is_strong || size != version.size || !version.is_confirmed_by(self.response) {
             return None;
         }
-        let pending = self.start_read(&cached).filter(|pending| pending.answer.body_range(size) == range)?;
-        let exchange = self.open_body(pending).await?;
+        let read = self.start_read(&cached, ReadMode::Confirmed).filter(|read| read.body.range == range)?;
+        let exchange = self.open_body(&cached, read.body).await?;
         origin.record_status(self.response.status);
         origin.report_completion();
         self.record_grant(self.response);
@@ -271,16 +237,16 @@ impl CacheForwarder<'_> {
     /// Applies the headers of a 304 to a cached object, or evicts the object if it is no longer cacheable.
     fn apply_revalidation(&self, cached: &ObjectRecord, update: &ResponseHead) {
         if CacheControl::from_headers(&update.fields).forbids_shared_caching() {
-            return self.cache.evict(self.key);
+            return self.storage.evict(self.key);
         }
         // Update the cached headers only for objects under a public prefix. For all other objects, the next
         // 304 supplies these headers again.
         if self.is_public
             // A different version may have been cached in the meantime.
-            && self.cache.object_record(&self.key).is_some_and(|current| current.id() == cached.id())
+            && self.storage.object_record(&self.key).is_some_and(|current| current.id() == cached.id())
             && let Some(refreshed) = cached.refreshed(self.request(), &update.fields, self.salt)
         {
-            self.cache.save_head_on_disk(&self.cache.insert(self.key, refreshed));
+            self.storage.refresh(self.key, refreshed);
             self.evict_if_overtaken();
         }
     }
@@ -288,26 +254,47 @@ impl CacheForwarder<'_> {
     /// Passes the origin's response to the client and stores any parts that are not cached yet.
     fn forward_and_store(&mut self, exchange: UpstreamExchange, reason: MissReason) -> UpstreamExchange {
         self.select_key_for_response();
-        let fill = self.cache.start_fill(self.key, self.request(), self.response, self.is_public);
+        let fill = self.start_fill();
         let is_overtaken = self.evict_if_overtaken();
         let fill = fill.filter(|_| !is_overtaken);
         if fill.is_none() {
-            self.cache.evict_if_outdated(self.key, self.response);
-            self.cache.remember_if_too_small_to_cache(self.key, self.response);
+            self.storage.evict_if_outdated(self.key, self.response);
+            self.storage.remember_if_too_small_to_cache(self.key, self.response);
             self.apply_forwarded_304();
         } else {
             self.record_if_read_anonymously();
         }
-        if self.cache.disk().is_some() && matches!(self.response.status, 200 | 206) {
+        if self.storage.serves_fills_at_once() && matches!(self.response.status, 200 | 206) {
             self.cache.pending_misses.record_response(self.primary_key, fill.is_some());
         }
         self.record_grant(self.response);
         let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
         self.response.add_header("Cache-Status", reason.cache_status(is_stored));
-        match fill {
-            Some(fill) => exchange.with_body_tap(Box::new(fill)),
-            None => exchange,
-        }
+        exchange.with_body_tap(fill)
+    }
+
+    /// Starts storing the origin's response, if it is cacheable.
+    fn start_fill(&self) -> Option<CacheFillTap> {
+        let now = SystemTime::now();
+        let request = self.request();
+        let policy = StoragePolicy {
+            settings: &self.cache.settings.settings,
+            lengths: self.storage.storable_lengths(),
+            stores_weak_versions: self.storage.stores_weak_versions(),
+            is_public: self.is_public,
+            salt: self.storage.origin.salt(),
+        };
+        let (version, range) =
+            VersionMetadata::from_cacheable_response(request, self.response, &policy, now)?;
+        self.storage.start_fill(self.key, range, self.is_public, |previous| {
+            match previous.filter(|previous| previous.id() == version.store_version_id()) {
+                // The new response determines the object's freshness.
+                Some(same) if same.version.has_checksums || !version.has_checksums => {
+                    same.refreshed(request, &self.response.fields, policy.salt).or_else(|| Some(same.clone()))
+                }
+                same => ObjectRecord::from_response(self.key, version, self.response, same, now),
+            }
+        })
     }
 
     /// Refreshes the cached version if the origin has confirmed it to a client's own conditional request.
@@ -321,7 +308,7 @@ impl CacheForwarder<'_> {
     }
 
     fn confirmed_record(&self, response: &ResponseHead) -> Option<Arc<ObjectRecord>> {
-        let record = self.cache.object_record(&self.key)?;
+        let record = self.storage.object_record(&self.key)?;
         (record.version.is_strong && record.version.is_confirmed_by(response)).then_some(record)
     }
 

@@ -19,7 +19,7 @@ use sidecar_s3_cache::CacheKey;
 
 use super::{
     CacheRequest, HttpCacheLayer, control::CacheControl, grants::GrantTicket, range_readers::ReaderId,
-    record::ObjectRecord, vary::BackendsSalt,
+    record::ObjectRecord, storage::Storage, vary::BackendsSalt,
 };
 use crate::{
     downstream::Downstream,
@@ -45,10 +45,11 @@ pub(crate) async fn forward(
         upstream_request,
         response,
         cache,
+        storage: &cache.storage,
         primary_key: request.key,
         key: request.key,
         is_public: request.is_public,
-        salt: cache.origin.salt(),
+        salt: cache.storage.origin.salt(),
         ticket: None,
         has_origin_responded: false,
         started_at: Instant::now(),
@@ -77,7 +78,8 @@ struct CacheForwarder<'a> {
     upload: &'a mut RequestUpload,
     upstream_request: UpstreamRequest<'a>,
     response: &'a mut ResponseHead,
-    cache: &'a Arc<HttpCacheLayer>,
+    cache: &'a HttpCacheLayer,
+    storage: &'a Arc<Storage>,
     /// The key of the request's URL, under which its first `Vary` variant is stored.
     primary_key: CacheKey,
     /// The key of the variant that the request selects.
@@ -103,8 +105,8 @@ impl<'a> CacheForwarder<'a> {
     /// is not cached, that is the first variant, which the origin may confirm for this request too.
     fn select_record(&mut self) -> Option<Arc<ObjectRecord>> {
         self.key = self.primary_key;
-        let primary = self.cache.object_record(&self.key)?;
-        let variant = self.variant_key(&primary).and_then(|key| self.cache.object_record(&key));
+        let primary = self.storage.object_record(&self.key)?;
+        let variant = self.variant_key(&primary).and_then(|key| self.storage.object_record(&key));
         let Some(variant) = variant else { return Some(primary) };
         self.use_variant(variant.object.key());
         Some(variant)
@@ -130,14 +132,14 @@ impl<'a> CacheForwarder<'a> {
 
     fn use_variant(&mut self, key: CacheKey) {
         self.key = key;
-        self.cache.register_variant(self.primary_key, key);
+        self.storage.register_variant(self.primary_key, key);
     }
 
     /// Undoes the storing of a public response if a write has overtaken it. Returns `true` in that case.
     fn evict_if_overtaken(&self) -> bool {
         let is_overtaken = self.is_public && self.cache.was_written_since(&self.primary_key, self.started_at);
         if is_overtaken {
-            self.cache.evict(self.key);
+            self.storage.evict(self.key);
         }
         is_overtaken
     }
@@ -169,7 +171,7 @@ impl<'a> CacheForwarder<'a> {
             self.response,
         )
         .await?;
-        self.cache.latency.record_origin_response(started_at.elapsed());
+        self.storage.latency.record_origin_response(started_at.elapsed());
         self.has_origin_responded = true;
         if self.cache.grant_lifetime().is_some() && self.request().method != Method::Other {
             self.cache.grants.observe_version(self.primary_key, self.response);

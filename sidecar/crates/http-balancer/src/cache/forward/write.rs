@@ -41,17 +41,14 @@ impl CacheForwarder<'_> {
                 .into_iter()
                 .for_each(|key| self.cache.record_write(key));
         }
-        Ok(match guard {
-            Some(guard) => exchange.with_body_tap(Box::new(guard)),
-            None => exchange,
-        })
+        Ok(exchange.with_body_tap(guard))
     }
 
     /// Returns the cache keys of all objects that the request modified.
     fn modified_keys(&self, action: CacheAction, body: &[u8]) -> HashSet<CacheKey> {
         let request = self.upstream_request.request;
         let edits = &self.upstream_request.edits;
-        let origin = &self.cache.origin.id();
+        let origin = &self.storage.origin.id();
         let mut keys = HashSet::new();
         let public = self.is_public;
         // If the route overrides the site, host or path, reads on it use the cache only under a public

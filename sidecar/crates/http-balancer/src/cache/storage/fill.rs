@@ -13,7 +13,7 @@ pub(in crate::cache) struct CacheFillTap {
 
 impl CacheFillTap {
     /// Returns `None` if neither tier needs the body.
-    pub(in crate::cache) fn new(bucket: Option<Fill>, disk: Option<DiskFill>) -> Option<Self> {
+    pub(super) fn new(bucket: Option<Fill>, disk: Option<DiskFill>) -> Option<Self> {
         (bucket.is_some() || disk.is_some()).then_some(Self { bucket, disk })
     }
 

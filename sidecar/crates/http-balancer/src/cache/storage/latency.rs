@@ -21,7 +21,7 @@ pub(in crate::cache) struct LatencyTracker {
 
 impl LatencyTracker {
     /// Records the latency and outcome of an index lookup.
-    pub(in crate::cache) fn record_lookup(&self, latency: Duration, is_hit: bool) {
+    pub(super) fn record_lookup(&self, latency: Duration, is_hit: bool) {
         update_average(&self.store_micros, latency);
         let misses = if is_hit { 0 } else { self.consecutive_misses.load(Relaxed).saturating_add(1) };
         self.consecutive_misses.store(misses, Relaxed);
@@ -33,7 +33,7 @@ impl LatencyTracker {
 
     /// Returns how long a request may wait for the store, or `None` if it should go to the origin
     /// immediately.
-    pub(in crate::cache) fn max_lookup_wait(&self) -> Option<Duration> {
+    pub(super) fn max_lookup_wait(&self) -> Option<Duration> {
         let store = self.store_micros.load(Relaxed);
         let limit = self.origin_micros.load(Relaxed) / MIN_STORE_SPEEDUP_OVER_ORIGIN;
         let is_worthwhile = store > 0

@@ -22,7 +22,7 @@ pub(in crate::cache) struct OriginIdentity {
 impl OriginIdentity {
     /// Without a bucket, the ID derives from the listener's name. With one, it is that of the `previous`
     /// configuration or derives from the backends, until [`Self::follow_bucket`] finds the recorded one.
-    pub(in crate::cache) fn new(listener: &HttpListener, has_bucket: bool, previous: Option<&Self>) -> Self {
+    pub(super) fn new(listener: &HttpListener, has_bucket: bool, previous: Option<&Self>) -> Self {
         let backends_digest = hash_backends(listener);
         let id = match has_bucket {
             true => previous.map_or(backends_digest, Self::id),
@@ -33,7 +33,7 @@ impl OriginIdentity {
     }
 
     /// Starts using the ID that is recorded in the bucket, unless that has already started.
-    pub(in crate::cache) fn follow_bucket(&self, bucket: &Cache) {
+    pub(super) fn follow_bucket(&self, bucket: &Cache) {
         self.follower.get_or_init(|| {
             let id = Arc::clone(&self.id);
             bucket.follow_origin_id(self.listener.clone(), self.id(), move |recorded| {

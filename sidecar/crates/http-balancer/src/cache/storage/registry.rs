@@ -27,14 +27,14 @@ use crate::cache::trust::RevalidationTrust;
 /// A cache that opens as soon as its encryption key files are valid. Opening is deferred because the Secret
 /// that holds the keys may be created after the pod.
 #[derive(Default)]
-pub(in crate::cache) struct PendingCache {
+pub(super) struct PendingCache {
     cache: OnceLock<OpenTier<Cache>>,
     /// The most recent error from loading the key files.
     last_error: Mutex<String>,
 }
 
 impl PendingCache {
-    pub(in crate::cache) fn get(&self) -> Option<&Arc<Cache>> {
+    pub(super) fn get(&self) -> Option<&Arc<Cache>> {
         self.cache.get().map(|tier| &tier.cache)
     }
 
@@ -83,11 +83,11 @@ impl PendingCache {
 }
 
 /// A listener's disk tier, or the reason why it has none despite its settings.
-pub(in crate::cache) type DiskTier = Result<Arc<OpenTier<DiskCache>>, Arc<String>>;
+pub(super) type DiskTier = Result<Arc<OpenTier<DiskCache>>, Arc<String>>;
 
 /// A bucket or disk tier that is in use. Dropping it starts its final flush.
-pub(in crate::cache) struct OpenTier<T> {
-    pub(in crate::cache) cache: Arc<T>,
+pub(super) struct OpenTier<T> {
+    pub(super) cache: Arc<T>,
     _in_use: DropGuard,
 }
 
@@ -175,11 +175,7 @@ impl CacheRegistry {
 
     /// Returns the disk tier of a listener, opening it if necessary, or `None` if it is disabled. Fails if its
     /// threads cannot be started.
-    pub(in crate::cache) fn open_disk(
-        &self,
-        cache: &config::Cache,
-        listener: &str,
-    ) -> io::Result<Option<DiskTier>> {
+    pub(super) fn open_disk(&self, cache: &config::Cache, listener: &str) -> io::Result<Option<DiskTier>> {
         let mut state = self.state.lock();
         state.open_disks.retain(|(_, disk)| disk.strong_count() > 0);
         state.disk_problems.retain(|problem| problem.strong_count() > 0);
@@ -210,7 +206,7 @@ impl CacheRegistry {
 
     /// Returns the bucket tier for `settings`, opening it if necessary. Fails if the cache thread cannot be
     /// started.
-    pub(in crate::cache) fn open(&self, settings: &config::Cache) -> io::Result<Arc<PendingCache>> {
+    pub(super) fn open(&self, settings: &config::Cache) -> io::Result<Arc<PendingCache>> {
         let mut state = self.state.lock();
         let runtime = state.runtime()?;
         let open = &mut state.open_caches;

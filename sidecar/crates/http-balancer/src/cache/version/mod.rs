@@ -2,7 +2,7 @@
 //! I/O.
 
 use std::{
-    ops::Range,
+    ops::{Range, RangeInclusive},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -31,10 +31,10 @@ const STORED_HEAD_PREFIX_LEN: usize = 24;
 const REQUEST_SPECIFIC_STATUSES: [u16; 12] = [206, 304, 401, 403, 407, 408, 412, 413, 416, 417, 429, 431];
 
 /// The circumstances that decide whether a response may be stored.
-#[derive(Clone, Copy)]
 pub(super) struct StoragePolicy<'a> {
     pub(super) settings: &'a CacheSettings,
-    pub(super) has_disk: bool,
+    pub(super) lengths: RangeInclusive<u64>,
+    pub(super) stores_weak_versions: bool,
     /// Whether the response may be served without revalidation. If so, the request counts as a signed S3
     /// request only if its signature is in the `Authorization` header.
     pub(super) is_public: bool,
@@ -71,35 +71,26 @@ struct Freshness {
     allows_stale: bool,
 }
 
-impl StoragePolicy<'_> {
-    /// Returns `true` if there is a bucket and it accepts responses of this length.
-    pub(super) fn fits_bucket(&self, length: u64) -> bool {
-        let settings = self.settings;
-        settings.has_bucket() && (settings.min_size.bytes()..=settings.max_size.bytes()).contains(&length)
-    }
-}
-
 impl VersionMetadata {
     /// Returns the version and byte range of the response to a GET, or `None` if it is not cacheable.
     pub(super) fn from_cacheable_response(
         request: &RequestHead,
         response: &ResponseHead,
-        policy: StoragePolicy<'_>,
+        policy: &StoragePolicy<'_>,
         now: SystemTime,
     ) -> Option<(Self, Range<u64>)> {
         let length = body_len(response)?;
         // Check the size first, because this check is cheap and often rules out most responses.
-        if !policy.has_disk && !policy.fits_bucket(length) {
+        if !policy.lengths.contains(&length) {
             return None;
         }
         let is_strong = is_strong(response, length);
         let (range, size) = match is_strong {
             true => body_range(response)?,
+            false if !policy.stores_weak_versions => return None,
             // Outside public prefixes, a 304 to a date or a weak ETag would not prove that the caller gets the
             // same bytes as the client that filled the cache.
-            false if policy.has_disk && policy.is_public && has_storable_status(request, response) => {
-                (0..length, length)
-            }
+            false if policy.is_public && has_storable_status(request, response) => (0..length, length),
             false => return None,
         };
         // Some S3 services answer a `partNumber` request with a 200, as if the part were the whole object. Do
@@ -332,7 +323,7 @@ fn has_storable_status(request: &RequestHead, response: &ResponseHead) -> bool {
 }
 
 /// Returns `true` if nothing in the exchange restricts the response to its own client.
-fn is_shareable(request: &RequestHead, response: &ResponseHead, policy: StoragePolicy<'_>) -> bool {
+fn is_shareable(request: &RequestHead, response: &ResponseHead, policy: &StoragePolicy<'_>) -> bool {
     let fields = &response.fields;
     let response_directives = CacheControl::from_headers(fields);
     let has = |name: &str| fields.get(name).is_some();

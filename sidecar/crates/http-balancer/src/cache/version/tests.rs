@@ -14,7 +14,8 @@ fn settings() -> CacheSettings {
 const NO_SALT: BackendsSalt = BackendsSalt(0);
 
 fn policy(settings: &CacheSettings, is_public: bool) -> StoragePolicy<'_> {
-    StoragePolicy { settings, has_disk: false, is_public, salt: NO_SALT }
+    let lengths = settings.min_size.bytes()..=settings.max_size.bytes();
+    StoragePolicy { settings, lengths, stores_weak_versions: false, is_public, salt: NO_SALT }
 }
 
 fn parse_heads(request: &str, status: &str, lines: &str) -> (RequestHead, ResponseHead) {
@@ -31,7 +32,7 @@ fn now() -> SystemTime {
 
 fn cacheable_version(request: &str, lines: &str) -> Option<VersionMetadata> {
     let (request, response) = parse_heads(request, "200", lines);
-    VersionMetadata::from_cacheable_response(&request, &response, policy(&settings(), false), now())
+    VersionMetadata::from_cacheable_response(&request, &response, &policy(&settings(), false), now())
         .map(|(version, _)| version)
 }
 
@@ -76,7 +77,7 @@ fn query_signature_cannot_publish_authenticated_response() {
     let text = b"GET /?AWSAccessKeyId=a HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer b\r\n\r\n";
     request.parse(text).unwrap().unwrap();
     let is_cacheable = |public| {
-        VersionMetadata::from_cacheable_response(&request, &response, policy(&settings(), public), now())
+        VersionMetadata::from_cacheable_response(&request, &response, &policy(&settings(), public), now())
             .is_some()
     };
     assert_eq!([is_cacheable(false), is_cacheable(true)], [true, false]);
@@ -89,7 +90,7 @@ fn partial_response_keeps_range_without_checksums() {
         let (request, response) =
             parse_heads("x-amz-checksum-mode: ENABLED\r\nRange: bytes=0-9\r\n", "206", &lines);
         let cacheable =
-            VersionMetadata::from_cacheable_response(&request, &response, policy(&settings(), false), now());
+            VersionMetadata::from_cacheable_response(&request, &response, &policy(&settings(), false), now());
         cacheable.map(|(version, range)| (version.has_checksums, version.size, range))
     };
     assert_eq!(cacheable_range("0-9/10"), Some((false, 10, 0..10)));
@@ -287,9 +288,9 @@ fn weak_responses_need_public_prefix_and_disk() {
         ("", "599", "Cache-Control: max-age=60, must-understand\r\n", false),
     ] {
         let (request, response) = parse_heads(request, status, &format!("{lines}Content-Length: 10\r\n"));
-        let is_cacheable = |has_disk, is_public| {
-            let policy = StoragePolicy { has_disk, ..policy(&settings, is_public) };
-            VersionMetadata::from_cacheable_response(&request, &response, policy, now()).is_some()
+        let is_cacheable = |stores_weak_versions, is_public| {
+            let policy = StoragePolicy { stores_weak_versions, ..policy(&settings, is_public) };
+            VersionMetadata::from_cacheable_response(&request, &response, &policy, now()).is_some()
         };
         let actual = [is_cacheable(true, true), is_cacheable(true, false), is_cacheable(false, true)];
         assert_eq!(actual, [expected, false, false], "{status} {lines}");
