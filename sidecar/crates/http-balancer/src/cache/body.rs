@@ -1,7 +1,7 @@
 //! Captures the start of a request body as it is forwarded, because some requests name the objects they
 //! modify there.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -33,14 +33,6 @@ impl BodyTap for BodyPrefix {
         let mut captured = self.bytes();
         let remaining = self.max_len - captured.len();
         captured.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
-    }
-
-    fn finish(self: Box<Self>) {}
-}
-
-impl fmt::Debug for BodyPrefix {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BodyPrefix").field("bytes", &self.bytes().len()).finish()
     }
 }
 

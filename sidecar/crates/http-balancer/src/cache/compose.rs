@@ -14,6 +14,7 @@ use sidecar_http_types::message::{Framing, HeaderFields, RequestHead, ResponseHe
 
 use super::{
     answer::Answer,
+    control::is_one_of,
     key::{CHECKSUM_MODE, overrides_header, wants_checksums},
 };
 use crate::metrics::CacheResult;
@@ -255,10 +256,6 @@ impl CachedResponseParts<'_> {
 
 pub(super) fn is_cors(name: &[u8]) -> bool {
     has_prefix(name, "access-control-")
-}
-
-pub(super) fn is_one_of(name: &[u8], names: &[&str]) -> bool {
-    names.iter().any(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
 }
 
 pub(super) fn has_prefix(name: &[u8], prefix: &str) -> bool {

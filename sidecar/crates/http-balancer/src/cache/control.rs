@@ -181,6 +181,10 @@ pub(super) fn split_list(value: &[u8]) -> impl Iterator<Item = &[u8]> {
         .filter(|member| !member.is_empty())
 }
 
+pub(super) fn is_one_of(name: &[u8], names: &[&str]) -> bool {
+    names.iter().any(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
+}
+
 #[cfg(test)]
 mod tests {
     use sidecar_http_types::message::RequestHead;

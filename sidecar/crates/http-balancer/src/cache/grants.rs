@@ -18,7 +18,12 @@ use sidecar_core::balance::stable_hash;
 use sidecar_http_types::message::{Method, RequestHead, ResponseHead};
 use sidecar_s3_cache::{CacheKey, VersionId};
 
-use super::{compose, control::CacheControl, key, vary::BackendsSalt};
+use super::{
+    compose,
+    control::{CacheControl, is_one_of},
+    key,
+    vary::BackendsSalt,
+};
 use crate::stream::BodyTap;
 
 const MAX_GRANT_MEMORY_BYTES: u64 = 8 << 20;
@@ -134,7 +139,7 @@ impl Grants {
             .split(|byte| *byte == b'\n')
             .filter_map(|line| line.iter().position(|byte| *byte == b':').map(|colon| line.split_at(colon)));
         for (name, value) in request.fields.end_to_end().chain(added) {
-            if !compose::is_one_of(name, &VOLATILE_HEADERS) {
+            if !is_one_of(name, &VOLATILE_HEADERS) {
                 add(name);
                 add(if name.eq_ignore_ascii_case(b"authorization") {
                     without_signature(value)
@@ -249,14 +254,6 @@ impl BodyTap for WriteGuard {
     }
 
     fn push(&mut self, _: &[u8]) {}
-
-    fn finish(self: Box<Self>) {}
-}
-
-impl std::fmt::Debug for WriteGuard {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WriteGuard").finish_non_exhaustive()
-    }
 }
 
 impl Weighter<(CallerId, bool), Arc<Grant>> for GrantWeigher {

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use sidecar_http_types::message::RequestHead;
 use sidecar_s3_cache::CacheKey;
 
-use super::path::canonicalize;
+use super::{control::is_one_of, path::canonicalize};
 
 /// The header or query parameter that requests an object's checksums.
 pub(super) const CHECKSUM_MODE: &str = "x-amz-checksum-mode";
@@ -133,17 +133,12 @@ pub(super) fn is_signed(request: &RequestHead) -> bool {
 }
 
 pub(super) fn is_presigned(request: &RequestHead) -> bool {
-    query_params(split_target(request.path()).1).any(|(name, _)| is_signature_param(name))
+    query_params(split_target(request.path()).1)
+        .any(|(name, _)| is_one_of(name, &["x-amz-signature", "awsaccesskeyid"]))
 }
 
 pub(super) fn is_signed_by_header(request: &RequestHead) -> bool {
     request.fields.get("authorization").is_some_and(|value| value.starts_with(b"AWS"))
-}
-
-fn is_signature_param(name: &[u8]) -> bool {
-    ["x-amz-signature", "awsaccesskeyid"]
-        .iter()
-        .any(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
 }
 
 impl<'a> KeyQuery<'a> {
@@ -152,9 +147,6 @@ impl<'a> KeyQuery<'a> {
         if !is_signed(request) {
             return Self::Verbatim(query);
         }
-        let is_one_of = |name: &[u8], names: &[&str]| {
-            names.iter().any(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
-        };
         let mut selected = Vec::new();
         for (name, parameter) in query_params(query) {
             let is_ignored = is_one_of(name, &IGNORED_PARAMS);

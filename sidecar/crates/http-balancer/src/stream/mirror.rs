@@ -158,12 +158,6 @@ impl AsyncWrite for MirroredBody {
     }
 }
 
-impl fmt::Debug for MirrorFanout {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MirrorFanout").field("copies", &self.mirrors.len()).finish_non_exhaustive()
-    }
-}
-
 impl fmt::Debug for MirroredBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MirroredBody").field("ended", &self.eof).finish_non_exhaustive()

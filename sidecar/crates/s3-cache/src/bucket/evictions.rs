@@ -25,7 +25,7 @@ const MAX_QUEUED_EVICTIONS: usize = 16 * 1024;
 const MAX_ACTIVE_EVICTIONS: usize = 64;
 
 #[derive(Debug, Clone, Copy)]
-enum Eviction {
+pub(super) enum Eviction {
     /// The object has changed at the origin.
     Outdated(CacheKey),
     CorruptIndex(CacheKey),
@@ -60,19 +60,7 @@ impl EvictionQueue {
         Self { sender, write_tasks: write_tasks.clone() }
     }
 
-    pub(super) fn evict_outdated(&self, key: CacheKey) {
-        self.enqueue(Eviction::Outdated(key));
-    }
-
-    pub(super) fn evict_corrupt_piece(&self, key: CacheKey, piece: PieceName) {
-        self.enqueue(Eviction::CorruptPiece(key, piece));
-    }
-
-    pub(super) fn evict_corrupt_index(&self, key: CacheKey) {
-        self.enqueue(Eviction::CorruptIndex(key));
-    }
-
-    fn enqueue(&self, eviction: Eviction) {
+    pub(super) fn enqueue(&self, eviction: Eviction) {
         if self.sender.try_send((eviction, self.write_tasks.token())).is_err() {
             tracing::debug!(?eviction, "cache eviction queue is full; skipping this object");
         }

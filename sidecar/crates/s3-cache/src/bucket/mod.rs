@@ -28,7 +28,7 @@ mod shared_writer;
 mod store;
 mod upload;
 
-use std::{fmt, future::poll_fn, ops::Range, sync::Arc, time::Duration};
+use std::{future::poll_fn, ops::Range, sync::Arc, time::Duration};
 
 use crds::config;
 use futures::{TryStreamExt, future::Shared};
@@ -41,7 +41,7 @@ pub use self::index::fuzzing;
 use self::{
     access_log::RecentReadLog,
     client::{Bucket, PutCondition},
-    evictions::EvictionQueue,
+    evictions::{Eviction, EvictionQueue},
     fills::FillContext,
     index_writer::IndexWriter,
     janitor::Janitor,
@@ -128,12 +128,8 @@ impl Cache {
         current: OriginId,
         adopt: impl Fn(OriginId) + Send + 'static,
     ) -> AbortOnDropHandle<()> {
-        AbortOnDropHandle::new(self.runtime.spawn(origin_id::follow(
-            Arc::clone(&self.store),
-            listener,
-            current,
-            adopt,
-        )))
+        let follow = origin_id::follow(Arc::clone(&self.store), listener, current, adopt);
+        AbortOnDropHandle::new(self.runtime.spawn(follow))
     }
 
     /// Looks up an object's index and passes the result to `callback`, on the cache's runtime. `None` is a
@@ -155,7 +151,7 @@ impl Cache {
             let result =
                 if index_writer.is_lookup_stale(key, started_at) { result.map(|_| None) } else { result };
             if result.as_ref().is_err_and(|error| *error == StoreError::Corrupt) {
-                evictions.evict_corrupt_index(key);
+                evictions.enqueue(Eviction::CorruptIndex(key));
             }
             callback(result);
         });
@@ -173,9 +169,6 @@ impl Cache {
         object: &Arc<CachedObject>,
         range: Range<u64>,
     ) -> CacheRead {
-        if !self.are_reads_enabled() {
-            return CacheRead::unavailable();
-        }
         let store = Arc::clone(&self.store);
         let evictions = self.evictions.clone();
         let access_log = Arc::clone(&self.recent_reads);
@@ -210,7 +203,7 @@ impl Cache {
     /// Evicts an object in the background. Responses for it that are still being stored are discarded too.
     pub fn evict(&self, key: CacheKey) {
         self.index_writer.invalidate(key);
-        self.evictions.evict_outdated(key);
+        self.evictions.enqueue(Eviction::Outdated(key));
     }
 
     /// Returns one message for each open circuit breaker, with its cause.
@@ -242,12 +235,6 @@ impl Cache {
     /// Returns `true` if reads are sent to the store, that is, if the read circuit breaker is closed.
     pub fn are_reads_enabled(&self) -> bool {
         self.store.read_breaker.is_closed()
-    }
-}
-
-impl fmt::Debug for Cache {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Cache").field("settings", self.store.settings()).finish_non_exhaustive()
     }
 }
 

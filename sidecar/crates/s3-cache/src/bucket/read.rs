@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     access_log::RecentReadLog,
     client::{Bucket, Download as Stored},
-    evictions::EvictionQueue,
+    evictions::{Eviction, EvictionQueue},
     extents::PieceSlice,
     format::{AeadContext, blocks_in_range, encrypted_range},
     object::{CachedObject, ReadSource},
@@ -94,7 +94,7 @@ pub struct CacheRead {
     receiver: mpsc::Receiver<BlockResult>,
     first_block: Option<Bytes>,
     eof: bool,
-    _task: Option<AbortOnDropHandle<()>>,
+    _task: AbortOnDropHandle<()>,
 }
 
 /// The next block, or `None` at the end of the range.
@@ -135,14 +135,6 @@ impl CacheRead {
         })
     }
 
-    /// Returns a read that fails with [`StoreError::Down`] without contacting the store.
-    pub(super) fn unavailable() -> Self {
-        let (sender, receiver) = mpsc::channel(1);
-        // Cannot fail: the channel has capacity for one message.
-        let _ = sender.try_send(Err(StoreError::Down));
-        Self { receiver, first_block: None, eof: false, _task: None }
-    }
-
     /// Starts the read in a background task. If the limit on concurrent reads is reached, the task waits up
     /// to `queue_timeout` for its turn.
     pub(super) fn start(
@@ -152,15 +144,17 @@ impl CacheRead {
         queue_timeout: Duration,
     ) -> Self {
         let (sender, receiver) = mpsc::channel(READ_AHEAD_BLOCKS);
+        let is_store_up = reader.store.read_breaker.is_closed();
         let task = handle.spawn(async move {
-            let result = match reader.limits.acquire(queue_timeout).await {
+            let permit = if is_store_up { reader.limits.acquire(queue_timeout).await } else { None };
+            let result = match permit {
                 Some(permit) => Arc::new(reader).run(range, &permit, &sender).await,
                 None => Err(StoreError::Down),
             };
             // Sending fails only if the read has been dropped.
             let _ = sender.send(result.map(|()| None)).await;
         });
-        Self { receiver, first_block: None, eof: false, _task: Some(AbortOnDropHandle::new(task)) }
+        Self { receiver, first_block: None, eof: false, _task: AbortOnDropHandle::new(task) }
     }
 }
 
@@ -292,7 +286,7 @@ impl ObjectReader {
                 let ciphertext = ciphertext.inspect_err(|error| self.store.record_read_failure(error))?;
                 let Some(plaintext) = cipher.decrypt(block.block_number, ciphertext) else {
                     self.object.piece_tracker.record_lost_piece(slice.extent.piece);
-                    self.evictions.evict_corrupt_piece(self.object.key, slice.extent.piece);
+                    self.evictions.enqueue(Eviction::CorruptPiece(self.object.key, slice.extent.piece));
                     return Err(StoreError::Corrupt);
                 };
                 let bytes = Bytes::from(plaintext).slice(block.requested_range);

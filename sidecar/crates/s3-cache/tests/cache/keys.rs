@@ -115,7 +115,8 @@ async fn invalid_key_errors_suggest_fix() {
         content.map_or_else(|| fs::remove_file(&path), |content| fs::write(&path, content)).unwrap();
         let error =
             Cache::open(&settings_with_key_files(&s3, directory.path()), &CacheStoreMetrics::default())
-                .unwrap_err();
+                .err()
+                .unwrap();
         assert!(error.to_string().ends_with(expected), "{file}, {content:?}: {error}");
     }
     let directory = write_key_files();
@@ -123,6 +124,6 @@ async fn invalid_key_errors_suggest_fix() {
     fs::write(ca.path(), "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").unwrap();
     let ca_file = Some(ca.path().to_str().unwrap().to_owned());
     let settings = config::Cache { ca_file, ..settings_with_key_files(&s3, directory.path()) };
-    let error = Cache::open(&settings, &CacheStoreMetrics::default()).unwrap_err();
+    let error = Cache::open(&settings, &CacheStoreMetrics::default()).err().unwrap();
     assert!(error.to_string().contains("contains no usable certificate"), "{error}");
 }

@@ -9,7 +9,8 @@ use sidecar_http_types::message::{Framing, RequestEdits, RequestHead, ResponseHe
 use super::CacheForwarder;
 use crate::{
     cache::{
-        compose, key,
+        control::is_one_of,
+        key,
         trust::{ServerId, Verdict},
     },
     metrics::BackendCounters,
@@ -80,9 +81,8 @@ impl CacheForwarder<'_> {
     /// Saves a later probe if the origin has just sent the object to a caller without credentials.
     pub(super) fn record_if_read_anonymously(&self) {
         let request = self.request();
-        let is_anonymous = |name: &[u8]| {
-            compose::is_one_of(name, &COPIED_HEADERS) || compose::is_one_of(name, &ANONYMOUS_HEADERS)
-        };
+        let is_anonymous =
+            |name: &[u8]| is_one_of(name, &COPIED_HEADERS) || is_one_of(name, &ANONYMOUS_HEADERS);
         if !self.is_public
             && matches!(self.response.status, 200 | 206)
             && self.upstream_request.signers.is_none()
@@ -153,7 +153,7 @@ impl CacheForwarder<'_> {
         let target = key::unsigned_target(request, edits.path.unwrap_or(request.path()));
         let mut text = [b"GET ", &target[..], b" HTTP/1.1\r\nHost: ", request.upstream_host(&edits)].concat();
         for (name, value) in request.fields.end_to_end() {
-            if compose::is_one_of(name, &COPIED_HEADERS) {
+            if is_one_of(name, &COPIED_HEADERS) {
                 text.extend([b"\r\n", name, b": ", value].concat());
             }
         }

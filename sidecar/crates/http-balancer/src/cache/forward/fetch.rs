@@ -71,10 +71,10 @@ impl CacheForwarder<'_> {
         {
             pending = self.find_revalidatable();
         }
-        let mut _leader = None;
+        let mut leader_guard = None;
         if pending.is_none() && self.storage.serves_fills_at_once() {
             match cache.pending_misses.join(self.primary_key, requested) {
-                MissRole::Leader(guard) => _leader = Some(guard),
+                MissRole::Leader(guard) => leader_guard = Some(guard),
                 MissRole::Follower(leader) => {
                     let waited = cache.pending_misses.wait_for_leader(self.primary_key, leader);
                     self.client.deadlines.with_total_timeout(waited).await;
@@ -87,13 +87,9 @@ impl CacheForwarder<'_> {
             // A leader may also have finished on another thread just now.
             pending = self.find_revalidatable();
         }
-        match pending {
-            Some((pending, condition)) => {
-                _leader = None;
-                self.revalidate(pending, &condition).await
-            }
-            None => self.forward_unmodified().await,
-        }
+        let Some((pending, condition)) = pending else { return self.forward_unmodified().await };
+        drop(leader_guard);
+        self.revalidate(pending, &condition).await
     }
 
     /// Starts reading the cached answer if the origin can confirm it. Also returns the header line that asks

@@ -1,7 +1,5 @@
 //! Copies a response body into the cache's tiers as it is sent to the client.
 
-use std::fmt;
-
 use sidecar_s3_cache::{DiskFill, Fill};
 
 use crate::stream::BodyTap;
@@ -49,13 +47,5 @@ impl BodyTap for CacheFillTap {
     fn on_backpressure(&mut self) {
         self.bucket.iter_mut().for_each(Fill::mark_client_stalled);
         self.disk.iter_mut().for_each(DiskFill::mark_client_stalled);
-    }
-
-    fn finish(self: Box<Self>) {}
-}
-
-impl fmt::Debug for CacheFillTap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FillCopy").field("wanted", &self.is_active()).finish_non_exhaustive()
     }
 }

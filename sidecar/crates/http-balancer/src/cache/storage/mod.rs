@@ -398,15 +398,13 @@ impl Storage {
     /// Starts looking up the object in the store's index, unless a recent result exists or the object is too
     /// small to cache. Concurrent requests share one lookup.
     pub(super) fn start_index_lookup(self: &Arc<Self>, key: CacheKey) -> Option<PendingLookup> {
-        let is_expired = |since: &Instant| since.elapsed() > INDEX_LOOKUP_TTL;
         match self.entries.get(&key) {
-            Some(CacheEntry::LookupPending(lookup, _)) if lookup.peek().is_none() => return Some(lookup),
-            Some(CacheEntry::TooSmall) => return None,
-            Some(CacheEntry::Absent(since)) if !is_expired(&since) => return None,
-            Some(CacheEntry::Present(entry)) if !is_expired(&entry.looked_up_at) => return None,
-            _ => {}
+            Some(CacheEntry::LookupPending(lookup, _)) if lookup.peek().is_none() => Some(lookup),
+            Some(CacheEntry::TooSmall) => None,
+            Some(CacheEntry::Absent(since)) if since.elapsed() <= INDEX_LOOKUP_TTL => None,
+            Some(CacheEntry::Present(entry)) if entry.looked_up_at.elapsed() <= INDEX_LOOKUP_TTL => None,
+            _ => self.force_index_lookup(key),
         }
-        self.force_index_lookup(key)
     }
 
     /// Starts looking up the object in the store's index, even if a recent result exists.
@@ -507,13 +505,8 @@ impl Storage {
 
     /// Applies the result of an index lookup that finished only after the origin had responded. See
     /// [`Self::apply_index_lookup`].
-    fn apply_late_index_lookup(
-        &self,
-        key: CacheKey,
-        stored_object: Option<CachedObject>,
-        response: &ResponseHead,
-    ) {
-        let mut stored_object = stored_object.and_then(ObjectRecord::from_stored);
+    fn apply_late_index_lookup(&self, key: CacheKey, found: Option<CachedObject>, response: &ResponseHead) {
+        let mut stored_object = found.and_then(ObjectRecord::from_stored);
         if stored_object.take_if(|stored_object| stored_object.version.is_outdated_by(response)).is_some() {
             self.bucket().into_iter().for_each(|store| store.evict(key));
         }

@@ -40,15 +40,10 @@ impl PendingCache {
 
     /// Returns the cache's current problems, or the reason it is not open yet.
     fn problems(&self, settings: &config::Cache) -> Vec<String> {
+        let bucket = settings.settings.bucket_name();
         match self.get() {
             Some(cache) => cache.outage_messages().collect(),
-            None => {
-                let last_error = self.last_error.lock();
-                vec![format!(
-                    "caching in bucket {} is disabled: {last_error}",
-                    settings.settings.bucket_name()
-                )]
-            }
+            None => vec![format!("caching in bucket {bucket} is disabled: {}", self.last_error.lock())],
         }
     }
 
@@ -148,7 +143,8 @@ impl CacheRegistry {
         let open =
             state.open_caches.iter().filter_map(|(settings, cache)| Some((settings, cache.upgrade()?)));
         let mut problems: Vec<_> = open.flat_map(|(settings, cache)| cache.problems(settings)).collect();
-        state.disks().for_each(|disk| problems.extend(disk.cache.outage_messages()));
+        let disks = state.open_disks.iter().filter_map(|(_, disk)| disk.upgrade());
+        disks.for_each(|disk| problems.extend(disk.cache.outage_messages()));
         problems.extend(state.disk_problems.iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone));
         problems.extend(
             state.listener_trusts.iter().filter_map(Weak::upgrade).flat_map(|trust| trust.problems()),
@@ -235,20 +231,13 @@ impl CacheRegistry {
 
 impl RegistryState {
     fn runtime(&mut self) -> io::Result<Handle> {
+        let mut builder = Builder::new_multi_thread();
         let runtime = match &mut self.runtime {
             Some(runtime) => runtime,
-            None => self.runtime.insert(build_runtime()?),
+            None => self.runtime.insert(builder.worker_threads(1).thread_name("cache").enable_all().build()?),
         };
         Ok(runtime.handle().clone())
     }
-
-    fn disks(&self) -> impl Iterator<Item = Arc<OpenTier<DiskCache>>> {
-        self.open_disks.iter().filter_map(|(_, disk)| disk.upgrade())
-    }
-}
-
-fn build_runtime() -> io::Result<Runtime> {
-    Builder::new_multi_thread().worker_threads(1).thread_name("cache").enable_all().build()
 }
 
 impl Drop for RegistryState {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Receives a copy of a body in transit, without ever slowing down the transfer.
-pub(crate) trait BodyTap: fmt::Debug {
+pub(crate) trait BodyTap {
     /// Returns `true` while the tap still needs to see every byte.
     fn is_active(&self) -> bool;
 
@@ -23,5 +23,11 @@ pub(crate) trait BodyTap: fmt::Debug {
     fn on_backpressure(&mut self) {}
 
     /// Called when the body is complete.
-    fn finish(self: Box<Self>);
+    fn finish(self: Box<Self>) {}
+}
+
+impl fmt::Debug for dyn BodyTap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BodyTap").field("is_active", &self.is_active()).finish_non_exhaustive()
+    }
 }

@@ -2,7 +2,6 @@
 
 use super::BodyTap;
 
-#[derive(Debug)]
 pub(super) struct TeeTap(pub(super) [Box<dyn BodyTap>; 2]);
 
 impl BodyTap for TeeTap {
