@@ -40,7 +40,7 @@ pub(super) struct ReaderId {
     credentials_hash: Option<u64>,
 }
 
-/// What a reader has received without revalidation.
+/// The parts of one version that a reader has received without revalidation.
 struct UnconfirmedReads {
     etag_hash: u64,
     last_read_at: Instant,

@@ -18,7 +18,7 @@ const VERDICT_TTL: Duration = Duration::from_secs(600);
 const INCONCLUSIVE_VERDICT_TTL: Duration = Duration::from_secs(10);
 const OPEN_OBJECT_TTL: Duration = Duration::from_secs(60);
 
-/// What one listener knows about the 304 responses of its backends.
+/// One listener's record of the backends whose 304 responses show that a caller may read an object.
 pub(super) struct RevalidationTrust {
     verdicts: Map<ServerId, RecordedVerdict>,
     /// When objects were last read without credentials. Such an object shows nothing about its server, but
