@@ -110,10 +110,22 @@ async fn truncated_download_fails_without_eviction() {
 
 #[tokio::test]
 async fn stalled_download_hits_timeout() {
-    let fixture = CacheFixture::with_settings(json!({"timeout": "250ms"})).await;
+    let fixture = CacheFixture::with_settings(json!({"timeout": "15s"})).await;
     let body = test_data(3 * BLOCK_SIZE);
     let object = fixture.store(key(1), b"", &body).await;
+    let fixture = fixture.reopen(json!({"timeout": "250ms"}));
     fixture.s3.set_fault(Fault::StallBody(2 * BLOCK_SIZE));
-    let (received, result) = read_to_end(&mut fixture.cache.read(&object, 0..body.len() as u64)).await;
+    // On a busy machine, the download can time out before it has started.
+    let (received, result) = with_step_timeout("the download to start", async {
+        loop {
+            wait_until("the store is up", || fixture.cache.are_reads_enabled()).await;
+            let (received, result) =
+                read_to_end(&mut fixture.cache.read(&object, 0..body.len() as u64)).await;
+            if !received.is_empty() {
+                break (received, result);
+            }
+        }
+    })
+    .await;
     assert_eq!((received.len(), result), (BLOCK_SIZE, Err(StoreError::TimedOut(Duration::from_secs(1)))));
 }

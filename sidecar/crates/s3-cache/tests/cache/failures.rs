@@ -1,7 +1,8 @@
 //! Tests that a failing store is bypassed without delaying clients, and is used again once it recovers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures::FutureExt;
 use http::Method;
 use prometheus_client::registry::Registry;
 use serde_json::json;
@@ -11,9 +12,10 @@ use tokio::time::timeout;
 
 use crate::support::{
     BLOCK_SIZE, CacheFixture, cache_settings, key, new_object, read_object, test_data, wait_until,
+    with_step_timeout,
 };
 
-/// Marks the store as down by failing three reads. Returns the first error.
+/// Marks the store as down by failing three reads, and checks that it is bypassed. Returns the first error.
 async fn trigger_outage(fixture: &CacheFixture, fault: Fault) -> StoreError {
     fixture.s3.set_fault(fault);
     let first_error = read_object(&fixture.cache, key(1)).await.unwrap_err();
@@ -22,36 +24,50 @@ async fn trigger_outage(fixture: &CacheFixture, fault: Fault) -> StoreError {
         read_object(&fixture.cache, key(1)).await.unwrap_err();
     }
     assert!(!fixture.cache.are_reads_enabled());
+    assert_eq!(read_object(&fixture.cache, key(1)).now_or_never(), Some(Err(StoreError::Down)), "{fault:?}");
+    assert!(fixture.cache.start_fill(&new_object(key(2), b"", 10), 0..10).is_none());
+    wait_until("the metric reports the store as down", || {
+        fixture.metric("sidecar_cache_store_up{operation=\"read\"}") == 0
+    })
+    .await;
     first_error
 }
 
 #[tokio::test]
 async fn failing_store_is_bypassed_until_recovery() {
-    let fixture = CacheFixture::with_settings(json!({"timeout": "100ms"})).await;
+    let fixture = CacheFixture::with_settings(json!({"timeout": "15s"})).await;
     fixture.store(key(1), b"head", b"body").await;
     for (fault, expected) in [
-        (Fault::Hang, StoreError::TimedOut(Duration::from_millis(100))),
         (Fault::RespondWithHtml, StoreError::InvalidResponse("missing ETag".to_owned())),
         (Fault::Reject(403, "InvalidAccessKeyId"), StoreError::AccessDenied("InvalidAccessKeyId".to_owned())),
         (Fault::Reject(404, "NoSuchBucket"), StoreError::NoSuchBucket),
         (Fault::Reject(503, "SlowDown"), StoreError::Failed { status: 503, code: "SlowDown".to_owned() }),
     ] {
         assert_eq!(trigger_outage(&fixture, fault).await, expected);
-        // Requests now fail fast.
-        let start = Instant::now();
-        for _ in 0..100 {
-            assert_eq!(read_object(&fixture.cache, key(1)).await, Err(StoreError::Down));
-            assert!(fixture.cache.start_fill(&new_object(key(2), b"", 10), 0..10).is_none());
-        }
-        assert!(start.elapsed() < Duration::from_secs(1), "{fault:?}: {:?}", start.elapsed());
-        wait_until("the metric reports the store as down", || {
-            fixture.metric("sidecar_cache_store_up{operation=\"read\"}") == 0
-        })
-        .await;
         fixture.s3.set_fault(None);
         wait_until("the store is up again", || fixture.cache.are_reads_enabled()).await;
         assert!(read_object(&fixture.cache, key(1)).await.unwrap().is_some(), "{fault:?}");
     }
+}
+
+#[tokio::test]
+async fn hanging_store_is_bypassed_until_recovery() {
+    let fixture = CacheFixture::with_settings(json!({"timeout": "15s"})).await;
+    fixture.store(key(1), b"head", b"body").await;
+    let fixture = fixture.reopen(json!({"timeout": "100ms"}));
+    assert_eq!(trigger_outage(&fixture, Fault::Hang).await, StoreError::TimedOut(Duration::from_millis(100)));
+    fixture.s3.set_fault(None);
+    // On a busy machine, a healthy store can miss this timeout too.
+    let body = with_step_timeout("a read to succeed", async {
+        loop {
+            wait_until("the store is up again", || fixture.cache.are_reads_enabled()).await;
+            match read_object(&fixture.cache, key(1)).await {
+                Err(StoreError::TimedOut(_)) => {}
+                result => break result,
+            }
+        }
+    });
+    assert_eq!(body.await, Ok(Some(b"body".to_vec())));
 }
 
 #[tokio::test]

@@ -52,6 +52,14 @@ impl CacheFixture {
         Self { s3, cache, registry, prefix }
     }
 
+    /// Opens the same store with other settings, so that a short timeout does not apply to a test's setup.
+    pub(crate) fn reopen(self, overrides: Value) -> Self {
+        let mut registry = Registry::default();
+        let metrics = CacheStoreMetrics::register(&mut registry);
+        let cache = Cache::open(&cache_settings(&self.s3, overrides), &metrics).unwrap();
+        Self { cache, registry, ..self }
+    }
+
     /// Stores a complete object and waits until it is visible to other sidecars.
     pub(crate) async fn store(&self, key: CacheKey, head: &[u8], body: &[u8]) -> Arc<CachedObject> {
         let object = new_object(key, head, body.len());
