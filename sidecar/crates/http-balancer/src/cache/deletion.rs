@@ -31,6 +31,18 @@ pub(super) fn object_names(body: &[u8]) -> impl Iterator<Item = String> {
     })
 }
 
+/// Returns `true` if `body` parses up to the end of its list, so that [`object_names`] misses no object.
+pub(super) fn is_complete(body: &[u8]) -> bool {
+    let mut reader = Reader::from_reader(body);
+    loop {
+        match reader.read_event() {
+            Ok(Event::End(tag)) if tag.local_name().into_inner() == "Delete" => return true,
+            Ok(Event::Eof | Event::DocType(_)) | Err(_) => return false,
+            Ok(_) => {}
+        }
+    }
+}
+
 fn is_key_element(name: LocalName<'_>) -> bool {
     name.into_inner() == "Key"
 }

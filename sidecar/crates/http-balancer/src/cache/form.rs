@@ -41,6 +41,12 @@ pub(super) fn object_name(body: &[u8], boundary: &str) -> Option<String> {
     Some(name?.replace(FILENAME_PLACEHOLDER, &file.unwrap_or_default()))
 }
 
+/// Returns `true` if `body` has all fields before the file, and they do not ask MinIO for further copies.
+pub(super) fn names_single_object(body: &[u8]) -> bool {
+    let body = body.to_ascii_lowercase();
+    memmem::find(&body, b"filename=").is_some() && memmem::find(&body, b"x-minio-fanout-list").is_none()
+}
+
 /// Returns a quoted or unquoted parameter of a header value such as `form-data; name="a"`.
 fn header_parameter<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let is_parameter_start = |at: &usize| {

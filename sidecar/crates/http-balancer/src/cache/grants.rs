@@ -5,10 +5,7 @@
 //! between requests, including the access key ID and the session token.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -22,9 +19,9 @@ use super::{
     compose,
     control::{CacheControl, is_one_of},
     key,
+    revocations::Revocations,
     vary::BackendsSalt,
 };
-use crate::stream::BodyTap;
 
 const MAX_GRANT_MEMORY_BYTES: u64 = 8 << 20;
 const TYPICAL_GRANT_BYTES: u64 = 512;
@@ -60,8 +57,7 @@ const VOLATILE_HEADERS: [&str; 25] = [
 
 /// The grants of one listener.
 pub(super) struct Grants {
-    /// Incremented to revoke all grants, including those that requests in flight are about to get.
-    epoch: AtomicU64,
+    pub(super) revocations: Arc<Revocations>,
     /// Keyed by the caller and whether the method is HEAD.
     grants: Map<(CallerId, bool), Arc<Grant>, GrantWeigher>,
     /// A hash of the ETag that the origin last sent for each object, whether or not that version is cached.
@@ -90,10 +86,6 @@ pub(super) struct GrantTicket {
     requested_at: Instant,
 }
 
-/// Revokes all grants when a write ends, in whatever way. It is attached to the response body, because
-/// `CompleteMultipartUpload` takes effect only after its headers were sent.
-pub(super) struct WriteGuard(Arc<Grants>);
-
 #[derive(Clone)]
 struct GrantWeigher;
 
@@ -101,19 +93,10 @@ impl Grants {
     pub(super) fn new() -> Self {
         let estimated_count = (MAX_GRANT_MEMORY_BYTES / TYPICAL_GRANT_BYTES) as usize;
         Self {
-            epoch: AtomicU64::new(0),
+            revocations: Arc::default(),
             grants: Map::with_weighter(estimated_count, MAX_GRANT_MEMORY_BYTES, GrantWeigher),
             latest_etags: Map::new(estimated_count),
         }
-    }
-
-    pub(super) fn revoke_all(&self) {
-        self.epoch.fetch_add(1, SeqCst);
-    }
-
-    pub(super) fn begin_write(self: &Arc<Self>) -> WriteGuard {
-        self.revoke_all();
-        WriteGuard(Arc::clone(self))
     }
 
     /// Identifies a request's caller. `added_lines` are the header lines that the filters add. Returns `None`
@@ -149,14 +132,14 @@ impl Grants {
             }
         }
         let caller = digest.finalize().into();
-        Some(GrantTicket { caller, is_head, epoch: self.epoch.load(SeqCst), requested_at: Instant::now() })
+        Some(GrantTicket { caller, is_head, epoch: self.revocations.epoch(), requested_at: Instant::now() })
     }
 
     /// Returns a grant that is valid for the request, and its age.
     pub(super) fn find(&self, ticket: &GrantTicket, request: &RequestHead) -> Option<(Arc<Grant>, Duration)> {
         let grant = self.grants.get(&(ticket.caller, ticket.is_head))?;
         let age = ticket.requested_at.saturating_duration_since(grant.requested_at);
-        let is_valid = grant.epoch == ticket.epoch
+        let is_valid = !self.revocations.is_revoked_since(grant.epoch, request)
             && CacheControl::from_headers(&request.fields).accepts(age, grant.lifetime.saturating_sub(age));
         is_valid.then_some((grant, age))
     }
@@ -240,20 +223,6 @@ pub(super) fn without_signature(value: &[u8]) -> &[u8] {
         _ => None,
     };
     &value[..end.unwrap_or(value.len())]
-}
-
-impl Drop for WriteGuard {
-    fn drop(&mut self) {
-        self.0.revoke_all();
-    }
-}
-
-impl BodyTap for WriteGuard {
-    fn is_active(&self) -> bool {
-        false
-    }
-
-    fn push(&mut self, _: &[u8]) {}
 }
 
 impl Weighter<(CallerId, bool), Arc<Grant>> for GrantWeigher {

@@ -121,6 +121,13 @@ pub(super) fn overrides_header(request: &RequestHead, header: &[u8]) -> bool {
     names.any(|name| name.eq_ignore_ascii_case(header))
 }
 
+/// Returns `true` if a query parameter selects neither another operation nor another object.
+pub(super) fn is_object_param(name: &[u8]) -> bool {
+    is_one_of(name, &IGNORED_PARAMS)
+        || is_one_of(name, &[VERSION_ID_PARAM])
+        || overridden_header(name).is_some()
+}
+
 /// Returns the response header that a query parameter overrides, if any.
 fn overridden_header(parameter: &[u8]) -> Option<&[u8]> {
     let (start, field) = parameter.split_at_checked(HEADER_OVERRIDE_PARAM_PREFIX.len())?;

@@ -21,10 +21,12 @@ mod public;
 mod range_readers;
 mod record;
 mod request;
+mod revocations;
 mod storage;
 mod trust;
 mod vary;
 mod version;
+mod write_scope;
 
 use std::{
     fmt, io,
@@ -39,7 +41,7 @@ use sidecar_s3_cache::CacheKey;
 pub use self::storage::CacheRegistry;
 use self::{
     collapse::PendingMisses, grants::Grants, public::PublicPrefixes, range_readers::RangeReaders,
-    storage::Storage, trust::RevalidationTrust,
+    storage::Storage, trust::RevalidationTrust, write_scope::WriteScope,
 };
 pub(super) use self::{forward::forward, request::CacheRequest};
 use sidecar_http_types::message::{Method, RequestHead};
@@ -73,7 +75,7 @@ impl HttpCacheLayer {
         previous: Option<&Arc<Self>>,
     ) -> io::Result<Arc<Self>> {
         if let Some(previous) = previous {
-            previous.grants.revoke_all();
+            previous.grants.revocations.record(&WriteScope::Everything);
             if previous.settings == *settings
                 && previous.storage.origin.backends_digest == storage::hash_backends(listener)
             {

@@ -12,9 +12,14 @@ use crate::{
         key::{self, split_target},
         path,
         request::CacheAction,
+        revocations::WriteGuard,
+        write_scope::{self, WriteScope},
     },
     upstream::{ForwardError, UpstreamExchange},
 };
+
+/// Headers that announce a compressed or chunk-signed body, in which names cannot be read.
+const ENCODING_HEADERS: [&str; 2] = ["content-encoding", "x-amz-decoded-content-length"];
 
 impl CacheForwarder<'_> {
     /// Forwards the request unchanged and, if it succeeds, evicts the objects it modified.
@@ -29,23 +34,62 @@ impl CacheForwarder<'_> {
         };
         // Batch deletes and form uploads name the affected objects in the request body.
         let body = BodyPrefix::with_limit(max_len);
-        // Capture the request body only if public prefixes are configured. Objects outside those prefixes are
-        // revalidated after every write, so it does not have to evict them.
-        if max_len > 0 && !self.cache.public_prefixes.is_empty() {
+        let mut guard = self.cache.grant_lifetime().map(|_| WriteGuard::new(&self.cache.grants.revocations));
+        // Without grants and public prefixes, every read is revalidated, so the names are not needed.
+        if max_len > 0 && (guard.is_some() || !self.cache.public_prefixes.is_empty()) {
             self.upload.add_tap(Box::new(body.clone()));
         }
-        let guard = self.cache.grant_lifetime().map(|_| self.cache.grants.begin_write());
+        if let Some(guard) = guard.as_mut().filter(|_| action == CacheAction::Write) {
+            guard.revoke(self.write_scope(action, &[], &[]));
+        }
         let exchange = self.send_to_origin().await?;
+        let names = self.names_in_body(action, &body.bytes());
+        if let Some(guard) = &mut guard {
+            guard.revoke(self.write_scope(action, &body.bytes(), &names));
+        }
         if (200..400).contains(&self.response.status) {
-            self.modified_keys(action, &body.bytes())
-                .into_iter()
-                .for_each(|key| self.cache.record_write(key));
+            self.modified_keys(action, &names).into_iter().for_each(|key| self.cache.record_write(key));
         }
         Ok(exchange.with_body_tap(guard))
     }
 
+    fn names_in_body(&self, action: CacheAction, body: &[u8]) -> Vec<String> {
+        match action {
+            CacheAction::BatchDelete => deletion::object_names(body).collect(),
+            CacheAction::FormUpload => form::boundary(&self.request().fields)
+                .and_then(|boundary| form::object_name(body, boundary))
+                .into_iter()
+                .collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the reads that the request may affect, before and after a route has rewritten its path.
+    fn write_scope(&self, action: CacheAction, body: &[u8], names: &[String]) -> WriteScope {
+        let request = self.request();
+        let is_encoded = ENCODING_HEADERS.iter().any(|name| request.fields.get(name).is_some());
+        let has_all_names = match action {
+            CacheAction::Write => true,
+            _ if is_encoded || names.is_empty() => false,
+            CacheAction::BatchDelete => deletion::is_complete(body),
+            _ => form::names_single_object(body),
+        };
+        let targets = [request.path()].into_iter().chain(self.upstream_request.edits.path);
+        let is_object_write =
+            |target| write_scope::is_object_write(request, target, action == CacheAction::FormUpload);
+        if !has_all_names || !targets.clone().all(is_object_write) {
+            return WriteScope::Everything;
+        }
+        let paths = targets.map(|target| split_target(target).0);
+        if action == CacheAction::Write {
+            return WriteScope::for_paths(request, paths);
+        }
+        let objects = paths.flat_map(|bucket| names.iter().map(move |name| path::object_path(bucket, name)));
+        WriteScope::for_paths(request, objects)
+    }
+
     /// Returns the cache keys of all objects that the request modified.
-    fn modified_keys(&self, action: CacheAction, body: &[u8]) -> HashSet<CacheKey> {
+    fn modified_keys(&self, action: CacheAction, names: &[String]) -> HashSet<CacheKey> {
         let request = self.upstream_request.request;
         let edits = &self.upstream_request.edits;
         let origin = &self.storage.origin.id();
@@ -61,20 +105,12 @@ impl CacheForwarder<'_> {
             // whole target URI (RFC 9111, 4.4).
             keys.extend(key::for_request(request, origin, public));
         }
-        let names: Vec<_> = match action {
-            CacheAction::BatchDelete => deletion::object_names(body).collect(),
-            CacheAction::FormUpload => form::boundary(&request.fields)
-                .and_then(|boundary| form::object_name(body, boundary))
-                .into_iter()
-                .collect(),
-            _ => Vec::new(),
-        };
         // A route may rewrite the path for writes, so cover both the original and the rewritten target.
         let rewritten = (request.upstream_host(edits), edits.path.unwrap_or(request.path()));
         for (host, target) in [(request.host(), request.path()), rewritten] {
             let (path, _) = split_target(target);
             keys.extend(self.cache.cache_keys_for_public_path(host, path));
-            for name in &names {
+            for name in names {
                 keys.extend(self.cache.cache_keys_for_public_path(host, &path::object_path(path, name)));
             }
         }

@@ -84,12 +84,8 @@ async fn cache_control_shortens_grant() {
 }
 
 #[tokio::test]
-async fn write_or_reload_drops_all_grants() {
+async fn reload_drops_all_grants() {
     let (mut cached, _directory) = granted("1h").await;
-    let mut client = cached.sidecar.client().await;
-    client.send(format_request("PUT", "alice", "/b/other", "Content-Length: 0\r\n")).await;
-    client.receive().await.unwrap();
-    assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [304]);
     assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, NONE);
     cached.sidecar.reconfigure(|_| {});
     assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [304]);
@@ -98,11 +94,10 @@ async fn write_or_reload_drops_all_grants() {
 #[tokio::test]
 async fn read_during_write_gets_no_lasting_grant() {
     let (cached, _directory) = granted("1h").await;
-    // The interim response shows that the write has reached the origin.
+    // The interim response shows that the write has reached the origin. Its path is the virtual-hosted one,
+    // so that it ends the grant without evicting the object.
     let mut writer = cached.sidecar.client().await;
-    writer
-        .send(format_request("PUT", "alice", "/b/other", "Content-Length: 1\r\nExpect: 100-continue\r\n"))
-        .await;
+    writer.send(format_request("PUT", "alice", "/k", "Content-Length: 1\r\nExpect: 100-continue\r\n")).await;
     assert_eq!(writer.receive_head().await.status(), 100);
     assert_eq!(cached.origin_statuses("alice", "/b/k", "").await, [304]);
     writer.send("a").await;

@@ -10,6 +10,7 @@ mod origin;
 mod overwrites;
 mod public;
 mod reset_origin;
+mod revocations;
 mod sharing;
 mod stored_entries;
 mod support;
