@@ -68,7 +68,7 @@ impl Metric {
 
     /// Returns the metric's name in queries. For a histogram, the caller must append `_bucket`, `_sum` or
     /// `_count`.
-    pub fn query_name(&self) -> String {
+    fn query_name(&self) -> String {
         let suffix = match self.kind {
             MetricType::Counter => "_total",
             MetricType::Info => "_info",

@@ -9,7 +9,7 @@ pub mod command;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod identity;
-pub mod preflight;
+mod preflight;
 mod redirect;
 pub mod reference;
 pub mod runtime;

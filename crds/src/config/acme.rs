@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::units::{DnsName, HttpUrl};
 
 /// Maximum number of ACME host names per listener. Each gets its own certificate.
-pub const MAX_ACME_HOSTS: u32 = 100;
+pub(crate) const MAX_ACME_HOSTS: u32 = 100;
 
 const LETS_ENCRYPT_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
 

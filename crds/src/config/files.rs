@@ -10,7 +10,7 @@ use super::{
 use crate::units::{Duration, HttpUrl};
 
 /// Maximum number of arguments of a check command, including the program name.
-pub const MAX_COMMAND_ARGS: u32 = 32;
+pub(crate) const MAX_COMMAND_ARGS: u32 = 32;
 /// Maximum size of a managed file, in bytes. The limit exists because files are held in memory during
 /// validation.
 pub const MAX_FILE_SIZE: u64 = 64 * 1024 * 1024;
@@ -123,7 +123,7 @@ impl FileItem {
     }
 
     /// Returns `true` if the item is a template or a directory, both of which combine several values.
-    pub fn is_template_or_directory(&self) -> bool {
+    pub(crate) fn is_template_or_directory(&self) -> bool {
         self.template.is_some() || self.settings.path.is_directory()
     }
 }

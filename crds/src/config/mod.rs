@@ -25,7 +25,7 @@ mod trace;
 mod version5;
 mod versions;
 
-pub use acme::{Acme, AcmeChallenge, ExternalAccount, MAX_ACME_HOSTS};
+pub use acme::{Acme, AcmeChallenge, ExternalAccount};
 pub use authentication::{
     ApiKeys, ApiKeysFile, Authentication, ExternalAuth, Oidc, OidcClientFiles, PasswordsFile,
 };
@@ -36,8 +36,8 @@ pub use backend::{
 pub use cache::{Cache, InlineCacheKeys};
 pub use captured::CapturedName;
 pub use files::{
-    FileItem, FileSource, Files, MAX_COMMAND_ARGS, MAX_FILE_SIZE, MAX_FILES_START_TIMEOUT, Reload,
-    ReloadAction, ReloadTarget, TemplateValueFile, TemplateValueSource,
+    FileItem, FileSource, Files, MAX_FILE_SIZE, MAX_FILES_START_TIMEOUT, Reload, ReloadAction, ReloadTarget,
+    TemplateValueFile, TemplateValueSource,
 };
 pub use form::{HttpListener, L4Site, ResolvedTypes, Site, TcpListener, TcpRoute, UdpListener};
 pub use identity::Identity;
@@ -135,7 +135,7 @@ pub struct PolicyReference {
 }
 
 /// Returns 30 s, the default termination grace period of a Kubernetes pod.
-pub fn default_drain_timeout() -> Duration {
+pub(crate) fn default_drain_timeout() -> Duration {
     Duration::from_secs(30)
 }
 

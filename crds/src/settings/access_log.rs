@@ -9,10 +9,10 @@ use super::is_default;
 use crate::{schema, units::StatusRange};
 
 /// Maximum number of additional query parameters that a listener can redact.
-pub const MAX_REDACTED_PARAMS: u32 = 16;
+pub(crate) const MAX_REDACTED_PARAMS: u32 = 16;
 
 /// Maximum number of status codes or ranges in an access log filter.
-pub const MAX_LOGGED_STATUSES: u32 = 16;
+pub(crate) const MAX_LOGGED_STATUSES: u32 = 16;
 
 /// Logs one line to standard output per request, per health check, or both.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

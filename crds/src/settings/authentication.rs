@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::{ClaimRule, ExternalAuthSettings, HEADER_PATTERN, HttpMethod, MAX_CLAIMS, PathMatch, is_default};
 
-pub const MAX_ALLOW_RULES: u32 = 16;
-pub const MAX_ALLOWED_NAMES: u32 = 64;
-pub const MAX_PUBLIC_REQUESTS: u32 = 32;
+pub(crate) const MAX_ALLOW_RULES: u32 = 16;
+pub(crate) const MAX_ALLOWED_NAMES: u32 = 64;
+pub(crate) const MAX_PUBLIC_REQUESTS: u32 = 32;
 
 /// Accepts clients that authenticate with any of these methods. Unauthenticated clients get 401, and
 /// unauthorized clients get 403.

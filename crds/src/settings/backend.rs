@@ -8,7 +8,7 @@ use super::DnsBackend;
 use crate::units::AddressPattern;
 
 /// Maximum weight of a backend source.
-pub const MAX_WEIGHT: u32 = 1_000;
+pub(crate) const MAX_WEIGHT: u32 = 1_000;
 
 // `S` is the Service reference type.
 /// A source of backends. Exactly one of `service`, `addresses` and `dns` must be set.

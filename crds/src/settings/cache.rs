@@ -7,7 +7,7 @@ use super::is_default;
 use crate::units::{BucketName, ByteSize, Duration, HttpUrl, PathPrefix};
 
 /// Maximum number of entries in `publicPrefixes`.
-pub const MAX_PUBLIC_PREFIXES: u32 = 64;
+pub(crate) const MAX_PUBLIC_PREFIXES: u32 = 64;
 
 /// Maximum value of `revalidateAfter`.
 pub const MAX_REVALIDATE_AFTER: Duration = Duration::from_secs(3600);

@@ -10,7 +10,7 @@ use crate::{
     units::{Duration, HttpUrl},
 };
 
-pub const MAX_RESPONSE_HEADERS: u32 = 16;
+pub(crate) const MAX_RESPONSE_HEADERS: u32 = 16;
 
 /// Upper bound on the external authorization timeout.
 pub const MAX_EXTERNAL_AUTH_TIMEOUT: Duration = Duration::from_secs(60);

@@ -16,8 +16,8 @@ use crate::{
     units::{Address, ByteSize, Duration, IpNetwork, ListenAddress},
 };
 
-pub const MAX_SITES: u32 = 8;
-pub const MAX_TRUSTED_PROXIES: u32 = 32;
+pub(crate) const MAX_SITES: u32 = 8;
+pub(crate) const MAX_TRUSTED_PROXIES: u32 = 32;
 
 /// The CEL equivalent of
 /// [`AuthenticationSettings::identifies_clients`](super::AuthenticationSettings::identifies_clients), for a

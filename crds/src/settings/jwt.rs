@@ -10,10 +10,10 @@ use crate::{
     units::{Duration, HttpUrl},
 };
 
-pub const MAX_AUDIENCES: u32 = 16;
-pub const MAX_CLAIM_HEADERS: u32 = 16;
-pub const MAX_CLAIMS: u32 = 8;
-pub const MAX_VALUES_PER_CLAIM_RULE: u32 = 32;
+pub(crate) const MAX_AUDIENCES: u32 = 16;
+pub(crate) const MAX_CLAIM_HEADERS: u32 = 16;
+pub(crate) const MAX_CLAIMS: u32 = 8;
+pub(crate) const MAX_VALUES_PER_CLAIM_RULE: u32 = 32;
 
 /// Upper bound on the allowed clock skew. A larger value would accept tokens long after they expire.
 pub const MAX_JWT_LEEWAY: Duration = Duration::from_secs(600);

@@ -76,10 +76,10 @@ impl<D> Default for KvSettings<D> {
     }
 }
 
-pub fn default_kv_size() -> ByteSize {
+pub(crate) fn default_kv_size() -> ByteSize {
     ByteSize::mebibytes(64)
 }
 
-pub fn default_snapshot_interval() -> Duration {
+pub(crate) fn default_snapshot_interval() -> Duration {
     Duration::from_secs(300)
 }

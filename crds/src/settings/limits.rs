@@ -9,7 +9,7 @@ use serde_json::json;
 use super::HEADER_PATTERN;
 use crate::units::Duration;
 
-pub const MAX_RATE_LIMITS: u32 = 8;
+pub(crate) const MAX_RATE_LIMITS: u32 = 8;
 
 /// Upper bound on a rate limit's `per`.
 pub const MAX_RATE_LIMIT_PERIOD: Duration = Duration::from_secs(24 * 3600);

@@ -40,87 +40,71 @@ mod tls;
 mod tracing;
 mod udp;
 
-pub use access_log::{
-    AccessLog, AccessLogFormat, AccessLogScope, ConnectionLog, MAX_LOGGED_STATUSES, MAX_REDACTED_PARAMS,
-};
-pub use authentication::{
-    AllowRule, ApiKeysSettings, AuthenticationSettings, MAX_ALLOW_RULES, MAX_ALLOWED_NAMES,
-    MAX_PUBLIC_REQUESTS, PublicRequest,
-};
+pub use access_log::{AccessLog, AccessLogFormat, AccessLogScope, ConnectionLog};
+pub use authentication::{AllowRule, ApiKeysSettings, AuthenticationSettings, PublicRequest};
 pub use aws::{AWS_NAME_PATTERN, AwsCredentialsSettings, AwsSigv4Settings, ROLE_ARN_PATTERN};
+pub use backend::BackendSettings;
 pub(crate) use backend::default_weight;
-pub use backend::{BackendSettings, MAX_WEIGHT};
 pub use balance::{
     BackendLimits, BalanceAlgorithm, L4BalanceAlgorithm, OutlierDetection, TrafficDistribution,
 };
-pub use cache::{
-    AddressingStyle, CacheSettings, KmsObjectPolicy, LocalCache, MAX_PUBLIC_PREFIXES, MAX_REVALIDATE_AFTER,
-};
+pub use cache::{AddressingStyle, CacheSettings, KmsObjectPolicy, LocalCache, MAX_REVALIDATE_AFTER};
 pub use check_types::{TCP_CHECK_TYPES, UDP_CHECK_TYPES, join_with_or};
 pub use dns::{DnsBackend, DnsGrouping, DnsRecordType};
 pub use expression::AnchoredRegex;
-pub use external::{ExternalAuthSettings, MAX_EXTERNAL_AUTH_TIMEOUT, MAX_RESPONSE_HEADERS};
+pub use external::{ExternalAuthSettings, MAX_EXTERNAL_AUTH_TIMEOUT};
 pub use files::{
     FileFormat, FileItemSettings, FileTemplate, FilesSettings, MAX_FILE_KEY_LEN, MAX_FILES, ReloadMethod,
     ReloadSettings, ReloadSignal, TEMPLATE_VARIABLE_PATTERN, TemplateValue,
 };
 pub use form::{CaptureFields, SettingsTypes, SettingsValue};
 pub use health::{GrpcCheck, HealthCheck, InitialHealth};
-pub use http::{
-    BackendProtocol, HttpListener, HttpProxyProtocol, HttpSettings, MAX_SITES, MAX_TRUSTED_PROXIES, Site,
-    SiteSettings,
-};
+pub(crate) use http::MAX_SITES;
+pub use http::{BackendProtocol, HttpListener, HttpProxyProtocol, HttpSettings, Site, SiteSettings};
 pub use http2::{HTTP2_WINDOW_RANGE, Http2Settings, MIN_PING_INTERVAL};
 pub use jwt::{
     ClaimHeader, ClaimRule, DEFAULT_JWKS_REFRESH_INTERVAL, JwksSettings, JwtAlgorithm, JwtSettings,
-    MAX_AUDIENCES, MAX_CLAIM_HEADERS, MAX_CLAIMS, MAX_JWKS_REFRESH_INTERVAL, MAX_JWT_LEEWAY,
-    MAX_VALUES_PER_CLAIM_RULE, MIN_JWKS_REFRESH_INTERVAL,
+    MAX_JWKS_REFRESH_INTERVAL, MAX_JWT_LEEWAY, MIN_JWKS_REFRESH_INTERVAL,
 };
-pub use kv::{
-    DEFAULT_KV_PORT, KvSettings, KvSnapshotSettings, MAX_KV_SIZE, MIN_KV_SIZE, default_kv_size,
-    default_snapshot_interval,
-};
+pub(crate) use jwt::{MAX_CLAIM_HEADERS, MAX_CLAIMS};
+pub use kv::{DEFAULT_KV_PORT, KvSettings, KvSnapshotSettings, MAX_KV_SIZE, MIN_KV_SIZE};
 pub use l4_site::L4Site;
-pub use limits::{MAX_RATE_LIMIT_PERIOD, MAX_RATE_LIMITS, RateLimit, RateLimitScope};
+pub(crate) use limits::MAX_RATE_LIMITS;
+pub use limits::{MAX_RATE_LIMIT_PERIOD, RateLimit, RateLimitScope};
 pub use mesh::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess, MeshAllowRule, MeshMode, MeshOpenRule};
 pub use oidc::{
-    AuthorizationParameter, BearerIssuer, BearerTokens, MAX_REDIRECT_HOSTS, MAX_SCOPES, MAX_SESSION_DURATION,
-    MIN_SESSION_DURATION, OidcEndpoints, OidcSettings, RESERVED_AUTHORIZATION_PARAMETERS,
+    AuthorizationParameter, BearerIssuer, BearerTokens, MAX_SESSION_DURATION, MIN_SESSION_DURATION,
+    OidcEndpoints, OidcSettings, RESERVED_AUTHORIZATION_PARAMETERS,
 };
 pub use patterns::{HEADER_PATTERN, HOST_PATTERN, PRINTABLE_PATTERN};
 pub use retries::{
     GrpcCode, MAX_RETRY_ATTEMPTS, METHOD_PATTERN, OnClientClose, RETRY_CODE_RANGE, RetryPolicy, RetrySettings,
 };
-pub use route::{
-    BackendRef, HttpRoute, MAX_BACKEND_REF_WEIGHT, MAX_MATCHES_PER_ROUTE, OnSiteDown, RouteTimeouts, SplitBy,
-};
+pub(crate) use route::MAX_BACKEND_REF_WEIGHT;
+pub use route::{BackendRef, HttpRoute, OnSiteDown, RouteTimeouts, SplitBy};
 pub use route_cors::{CORS_ORIGIN_PATTERN, Cors, CorsOrigin};
 pub use route_filter::{
-    Fraction, HeaderModifier, HeaderValue, MAX_MODIFIED_HEADERS, MirrorRef, PathModifier, PathModifierType,
-    ROUTE_PATH_PATTERN, RedirectScheme, RequestMirror, RequestRedirect, RouteFilter, RouteFilterType,
-    UrlRewrite,
+    Fraction, HeaderModifier, HeaderValue, MirrorRef, PathModifier, PathModifierType, ROUTE_PATH_PATTERN,
+    RedirectScheme, RequestMirror, RequestRedirect, RouteFilter, RouteFilterType, UrlRewrite,
 };
-pub use route_match::{
-    FieldMatch, FieldMatchType, HttpMethod, MAX_HEADER_OR_QUERY_MATCHES, PathMatch, PathMatchType, RouteMatch,
-};
+pub use route_match::{FieldMatch, FieldMatchType, HttpMethod, PathMatch, PathMatchType, RouteMatch};
 pub use route_session::{CookieLifetimeType, SessionCookie, SessionPersistence, SessionPersistenceType};
 pub use route_validation::ShadowedMatchDetector;
 pub use schedule::CheckSchedule;
 pub use server_check::*;
 pub use sidekick::{BackendDownResponse, MinioCompatEndpoints};
 pub use tcp::{
-    MAX_SERVER_NAMES, MAX_TCP_ROUTES, OnBackendDown, ProxyProtocol, ProxyProtocolVersion, Rebalance,
-    TcpListener, TcpRoute, TcpSettings,
+    OnBackendDown, ProxyProtocol, ProxyProtocolVersion, Rebalance, TcpListener, TcpRoute, TcpSettings,
 };
 pub use tcp_limits::{TcpBackendLimits, TcpKeepAlive, TcpTimeouts};
 pub use timeouts::HttpTimeouts;
+pub(crate) use tls::MAX_ACCOUNTS;
 pub use tls::{
-    BackendTlsSettings, ClientCa, ClientCaMode, ListenerTlsSettings, MAX_ACCOUNTS, MAX_SELF_SIGNED_HOSTS,
-    PlainTextPolicy, SelfSigned, TcpBackendTlsSettings, TcpListenerTlsSettings, TcpProtocol, TlsVersion,
-    TrustedAccounts,
+    BackendTlsSettings, ClientCa, ClientCaMode, ListenerTlsSettings, PlainTextPolicy, SelfSigned,
+    TcpBackendTlsSettings, TcpListenerTlsSettings, TcpProtocol, TlsVersion, TrustedAccounts,
 };
 pub use tracing::{TraceExportSettings, TracingSettings};
-pub use udp::{MAX_SESSIONS, UdpListener, UdpSettings};
+pub use udp::{UdpListener, UdpSettings};
 
 use crate::units::ListenAddress;
 

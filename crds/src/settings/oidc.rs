@@ -10,8 +10,8 @@ use crate::{
     units::{DnsName, Duration, HttpUrl, RedirectHost},
 };
 
-pub const MAX_SCOPES: u32 = 16;
-pub const MAX_REDIRECT_HOSTS: u32 = 64;
+pub(crate) const MAX_SCOPES: u32 = 16;
+pub(crate) const MAX_REDIRECT_HOSTS: u32 = 64;
 
 /// Lower bound on the session lifetime and the refresh interval.
 pub const MIN_SESSION_DURATION: Duration = Duration::from_secs(60);

@@ -11,9 +11,9 @@ use super::{
 use crate::units::Duration;
 
 /// Maximum number of matches per route. The same limit applies to filters.
-pub const MAX_MATCHES_PER_ROUTE: u32 = 8;
+pub(crate) const MAX_MATCHES_PER_ROUTE: u32 = 8;
 /// Maximum weight of a route's backend, the same as in Gateway API.
-pub const MAX_BACKEND_REF_WEIGHT: u32 = 1_000_000;
+pub(crate) const MAX_BACKEND_REF_WEIGHT: u32 = 1_000_000;
 
 /// A routing rule. If several routes match, the most specific wins: exact path, then regular expression, then
 /// longest prefix, then gRPC method, then method, then most headers, then most query parameters, then list
@@ -99,7 +99,7 @@ impl HttpRoute {
     }
 
     /// Returns the filters of the route, followed by those of each of its backends.
-    pub fn all_filters(&self) -> impl Iterator<Item = &RouteFilter> {
+    fn all_filters(&self) -> impl Iterator<Item = &RouteFilter> {
         self.filters.iter().chain(self.backend_refs.iter().flat_map(|backend| &backend.filters))
     }
 

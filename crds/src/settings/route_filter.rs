@@ -8,7 +8,7 @@ use super::{Cors, HEADER_PATTERN, MAX_BACKEND_REF_WEIGHT, PRINTABLE_PATTERN, is_
 use crate::units::DnsName;
 
 /// Maximum number of headers in each of a filter's `set`, `add` and `remove` lists.
-pub const MAX_MODIFIED_HEADERS: u32 = 16;
+pub(crate) const MAX_MODIFIED_HEADERS: u32 = 16;
 
 /// Matches a path without a query or fragment.
 pub const ROUTE_PATH_PATTERN: &str = "^/[!$-;=@-~]*$";

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::is_default;
 
 /// Maximum number of headers in a route match. The same limit applies to query parameters.
-pub const MAX_HEADER_OR_QUERY_MATCHES: u32 = 8;
+pub(crate) const MAX_HEADER_OR_QUERY_MATCHES: u32 = 8;
 
 /// A set of conditions. A request matches if it satisfies all of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]

@@ -18,8 +18,8 @@ use crate::{
 };
 
 /// Maximum number of routes per TCP listener.
-pub const MAX_TCP_ROUTES: u32 = 16;
-pub const MAX_SERVER_NAMES: u32 = 16;
+pub(crate) const MAX_TCP_ROUTES: u32 = 16;
+pub(crate) const MAX_SERVER_NAMES: u32 = 16;
 
 const DEFAULT_CONNECT_TRIES: NonZeroU32 = NonZeroU32::new(3).unwrap();
 

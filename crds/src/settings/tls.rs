@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::units::{AccountPattern, DnsName};
 
 /// Maximum number of names in a self-signed certificate.
-pub const MAX_SELF_SIGNED_HOSTS: u32 = 16;
+pub(crate) const MAX_SELF_SIGNED_HOSTS: u32 = 16;
 
 /// Listener TLS settings common to policies and configurations. `C` is the source of the client CAs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -195,7 +195,7 @@ impl Default for BackendTlsSettings {
 }
 
 /// Maximum number of entries in an `accounts` list.
-pub const MAX_ACCOUNTS: u32 = 64;
+pub(crate) const MAX_ACCOUNTS: u32 = 64;
 
 /// The ServiceAccounts whose identities are trusted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Upper bound on a UDP listener's `maxSessions`.
-pub const MAX_SESSIONS: u32 = 1 << 20;
+pub(crate) const MAX_SESSIONS: u32 = 1 << 20;
 
 const DEFAULT_MAX_SESSIONS: NonZeroU32 = NonZeroU32::new(16_384).unwrap();
 const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -11,7 +11,7 @@ use std::{
 use super::{DnsName, ValueError};
 
 /// The size of `sun_path`, minus the terminating NUL.
-pub const MAX_SOCKET_PATH_LEN: usize = 107;
+pub(crate) const MAX_SOCKET_PATH_LEN: usize = 107;
 
 pub(super) const UNIX_PREFIX: &str = "unix:";
 
@@ -46,7 +46,7 @@ impl Address {
 
     /// Returns an error if this is not a usable backend address. If `listener` is given, an address that
     /// loops back to it is also an error.
-    pub fn check_usable_as_backend(&self, listener: Option<&Self>) -> Option<ValueError> {
+    pub(crate) fn check_usable_as_backend(&self, listener: Option<&Self>) -> Option<ValueError> {
         let loop_error = || {
             let message = format!("{self} is the listener itself, which would create a loop");
             ValueError::new(message, "use the backend's address")

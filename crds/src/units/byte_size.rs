@@ -20,7 +20,7 @@ impl ByteSize {
         Self(Quantity::mebibytes(count))
     }
 
-    pub fn gibibytes(count: u32) -> Self {
+    pub(crate) fn gibibytes(count: u32) -> Self {
         Self(Quantity::gibibytes(count))
     }
 

@@ -26,7 +26,7 @@ pub enum ListenAddress {
 
 impl ListenAddress {
     /// 127.0.0.1, which is reachable only from inside the pod.
-    pub const LOOPBACK: Self = Self::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    pub(crate) const LOOPBACK: Self = Self::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
     /// Returns the IP address, or `None` for a Unix socket.
     pub fn ip(&self) -> Option<IpAddr> {

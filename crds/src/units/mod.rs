@@ -107,7 +107,7 @@ mod tests;
 mod url;
 
 pub use account::AccountPattern;
-pub use address::{Address, MAX_SOCKET_PATH_LEN};
+pub use address::Address;
 pub(crate) use addresses::ADDRESS_PATTERN;
 pub use addresses::{AddressPattern, MAX_ADDRESSES};
 pub use bucket::BucketName;

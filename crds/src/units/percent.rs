@@ -12,7 +12,7 @@ const PATTERN: &str = "^([1-9][0-9]?|100)%$";
 pub struct Percent(u8);
 
 impl Percent {
-    pub const TEN: Self = Self(10);
+    pub(crate) const TEN: Self = Self(10);
 
     pub const fn percent(self) -> u8 {
         self.0

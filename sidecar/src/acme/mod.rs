@@ -76,7 +76,7 @@ crds::metrics! {
 
 /// Obtains and renews a certificate for each configured host. Clones share the same state.
 #[derive(Clone)]
-pub struct CertificateManager(Arc<ManagerState>);
+pub(crate) struct CertificateManager(Arc<ManagerState>);
 
 struct ManagerState {
     tls: TlsStore,
@@ -103,7 +103,7 @@ struct ManagedHost {
 impl CertificateManager {
     /// Creates the manager and registers its metrics. `http` holds the HTTP-01 challenge response that the
     /// HTTP listeners serve.
-    pub fn register(
+    pub(crate) fn register(
         registry: &mut Registry,
         tls: TlsStore,
         dns: Arc<dyn DnsResolver>,
@@ -127,7 +127,7 @@ impl CertificateManager {
 
     /// Updates the set of managed hosts from `config`. The listeners of that configuration must already be
     /// open.
-    pub fn configure(&self, config: &RuntimeConfig) {
+    pub(crate) fn configure(&self, config: &RuntimeConfig) {
         let mut hosts = Vec::new();
         let mut files = HashSet::new();
         let addresses = config.listeners().iter().map(ValidatedListener::socket_address);
@@ -154,7 +154,7 @@ impl CertificateManager {
     }
 
     /// Returns one message per host that failed to get a new certificate, with the reason.
-    pub fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         self.lock_problems()
             .iter()
             .map(|(name, problem)| format!("certificate of {name}: {problem}"))
@@ -162,7 +162,7 @@ impl CertificateManager {
     }
 
     /// Orders and renews certificates until the future is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let shared = Arc::clone(&self.0);
         tokio::join!(
             watched_file::poll_forever(move || shared.reload_shared_account_key()),

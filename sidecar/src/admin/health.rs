@@ -27,12 +27,12 @@ pub enum LifecyclePhase {
 
 /// A listener whose settings in the active configuration could not be applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RejectedListener {
-    pub listener: String,
+pub(crate) struct RejectedListener {
+    pub(crate) listener: String,
     /// The cause and a remedy.
-    pub reason: String,
+    pub(crate) reason: String,
     /// Whether the listener keeps running with its previous settings.
-    pub keeps_previous_config: bool,
+    pub(crate) keeps_previous_config: bool,
 }
 
 impl fmt::Display for RejectedListener {
@@ -80,21 +80,21 @@ impl SidecarHealth {
     }
 
     /// Returns a receiver for the current phase and all later changes.
-    pub fn subscribe_phase(&self) -> watch::Receiver<LifecyclePhase> {
+    pub(crate) fn subscribe_phase(&self) -> watch::Receiver<LifecyclePhase> {
         self.phase.subscribe()
     }
 
     /// Waits until the sidecar is serving.
-    pub async fn wait_until_started(&self) {
+    pub(crate) async fn wait_until_started(&self) {
         // The sender lives as long as `self`, so this cannot fail.
         let _ = self.phase.subscribe().wait_for(|status| *status == LifecyclePhase::Started).await;
     }
 
-    pub fn is_started(&self) -> bool {
+    pub(crate) fn is_started(&self) -> bool {
         *self.phase.borrow() == LifecyclePhase::Started
     }
 
-    pub fn set_phase(&self, phase: LifecyclePhase) {
+    pub(crate) fn set_phase(&self, phase: LifecyclePhase) {
         self.phase.send_replace(phase);
     }
 
@@ -104,16 +104,16 @@ impl SidecarHealth {
         rejected.into_iter().chain(self.warnings.borrow().iter().cloned()).collect()
     }
 
-    pub fn set_rejected_listeners(&self, rejected: Vec<RejectedListener>) {
+    pub(crate) fn set_rejected_listeners(&self, rejected: Vec<RejectedListener>) {
         self.rejected_listeners.send_replace(rejected);
     }
 
-    pub fn set_warnings(&self, warnings: Vec<String>) {
+    pub(crate) fn set_warnings(&self, warnings: Vec<String>) {
         self.warnings.send_replace(warnings);
     }
 
     /// Records whether the configuration needs an identity that is not available.
-    pub fn set_identity_missing(&self, is_missing: bool) {
+    pub(crate) fn set_identity_missing(&self, is_missing: bool) {
         self.config_status.send_if_modified(|status| {
             std::mem::replace(&mut status.lacks_identity, is_missing) != is_missing
         });
@@ -121,7 +121,7 @@ impl SidecarHealth {
 
     /// Returns the `/status` report, which lists the active configuration, any rejected configurations and
     /// all warnings.
-    pub fn config_status(&self) -> SidecarStatus {
+    pub(crate) fn config_status(&self) -> SidecarStatus {
         let starting = matches!(*self.phase.borrow(), LifecyclePhase::Starting(_));
         SidecarStatus {
             remarks: truncate_problems(&self.warnings.borrow()),
@@ -130,7 +130,7 @@ impl SidecarHealth {
         }
     }
 
-    pub fn set_config_status(
+    pub(crate) fn set_config_status(
         &self,
         generation: Option<i64>,
         hash: Option<String>,
@@ -143,19 +143,19 @@ impl SidecarHealth {
         });
     }
 
-    pub fn record_heartbeat(&self) {
+    pub(crate) fn record_heartbeat(&self) {
         let now = u64::try_from(self.created_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.last_heartbeat_ms.store(now, Ordering::Relaxed);
     }
 
     /// Returns `true` if the control loop has recorded a heartbeat recently.
-    pub fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         let last = self.created_at + Duration::from_millis(self.last_heartbeat_ms.load(Ordering::Relaxed));
         last.elapsed() < HEARTBEAT_TIMEOUT
     }
 
     /// Runs `work` to completion and records heartbeats in the meantime.
-    pub async fn run_with_heartbeat<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn run_with_heartbeat<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         let mut ticks = time::interval(Self::HEARTBEAT_INTERVAL);
         loop {

@@ -12,7 +12,8 @@ mod respond;
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-pub use self::health::{LifecyclePhase, RejectedListener, SidecarHealth};
+pub(crate) use self::health::RejectedListener;
+pub use self::health::{LifecyclePhase, SidecarHealth};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 pub use respond::AdminEndpoints;

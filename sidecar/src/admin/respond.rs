@@ -63,13 +63,13 @@ impl AdminEndpoints {
 
     /// Serves AWS credentials to processes in the pod.
     #[must_use]
-    pub fn with_credentials(self, credentials: Arc<credentials::CredentialsEndpoint>) -> Self {
+    pub(crate) fn with_credentials(self, credentials: Arc<credentials::CredentialsEndpoint>) -> Self {
         Self { credentials, ..self }
     }
 
     /// Serves the mesh's traffic report, if the pod is in a mesh.
     #[must_use]
-    pub fn with_mesh(self, mesh: Option<Arc<MeshState>>) -> Self {
+    pub(crate) fn with_mesh(self, mesh: Option<Arc<MeshState>>) -> Self {
         Self { mesh, ..self }
     }
 
@@ -90,13 +90,13 @@ impl AdminEndpoints {
 
     /// Restricts `/metrics` and the status page to processes in the pod.
     #[must_use]
-    pub fn restrict_metrics_to_pod(self) -> Self {
+    pub(crate) fn restrict_metrics_to_pod(self) -> Self {
         Self { local_metrics: true, ..self }
     }
 
     /// Enables `/quit`, which cancels `quit_token`.
     #[must_use]
-    pub fn with_quit_endpoint(self, quit_token: CancellationToken) -> Self {
+    pub(crate) fn with_quit_endpoint(self, quit_token: CancellationToken) -> Self {
         Self { quit_token: Some(quit_token), ..self }
     }
 

@@ -144,7 +144,7 @@ impl IdentityManager {
 
     /// Describes the impact and cause of a missing or expired identity. Returns `None` if there is no
     /// problem, or if startup is still waiting for the first certificate.
-    pub fn describe_missing_or_expired(&self) -> Option<String> {
+    pub(crate) fn describe_missing_or_expired(&self) -> Option<String> {
         let since =
             Some(&*self.0.requirement.borrow()).filter(|requirement| requirement.required)?.needed_since?;
         let current = self.0.identity.current();

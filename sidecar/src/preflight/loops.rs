@@ -20,7 +20,7 @@ const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a warning for each looping backend. Checks IP addresses and locally resolvable names, and also
 /// queries DNS if `online` is set. `text` is the source of `config`, used for line numbers.
-pub async fn check(text: &str, config: &RuntimeConfig, online: bool) -> Vec<Problem> {
+pub(crate) async fn check(text: &str, config: &RuntimeConfig, online: bool) -> Vec<Problem> {
     let dns = SystemDns::default();
     let sources = config.listeners_with_views().flat_map(|(view, listener)| {
         let sets = view.backends.iter().enumerate().flat_map(|(set, sources)| {

@@ -2,5 +2,5 @@
 //! back to its own listener. `sidecar check` uses them to report problems before `sidecar run` encounters
 //! them.
 
-pub mod loops;
-pub mod stores;
+pub(crate) mod loops;
+pub(crate) mod stores;

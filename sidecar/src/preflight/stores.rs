@@ -7,7 +7,7 @@ use sidecar_s3_cache::{Cache, CacheStoreMetrics};
 
 /// Writes, reads, lists and deletes a small object in each store. `text` is the source of `config`, used for
 /// line numbers.
-pub async fn check(text: &str, config: &RuntimeConfig) -> Vec<Problem> {
+pub(crate) async fn check(text: &str, config: &RuntimeConfig) -> Vec<Problem> {
     let probes = config.listeners_with_views().filter_map(|(view, listener)| {
         let ValidatedListener::Http(http) = listener else { return None };
         let settings = http.cache.as_ref().filter(|cache| cache.settings.has_bucket())?;

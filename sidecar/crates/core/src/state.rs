@@ -81,7 +81,7 @@ impl StateDir {
         self.load_file(MESH_ACCESS_FILE)
     }
 
-    pub fn save_backend_set(&self, key: &str, endpoints: &[Endpoint]) {
+    pub(crate) fn save_backend_set(&self, key: &str, endpoints: &[Endpoint]) {
         // Store each alternate address as a separate endpoint. After a restart, the next DNS lookup groups
         // the addresses of each server again.
         let endpoints = endpoints
@@ -93,7 +93,7 @@ impl StateDir {
         }
     }
 
-    pub fn load_backend_set(&self, key: &str) -> Option<Vec<Endpoint>> {
+    pub(crate) fn load_backend_set(&self, key: &str) -> Option<Vec<Endpoint>> {
         let persisted: PersistedBackendSet =
             serde_json::from_slice(&self.load_file(&backend_set_file_name(key))?).ok()?;
         let endpoints = persisted.endpoints.into_iter();

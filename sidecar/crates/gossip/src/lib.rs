@@ -21,10 +21,11 @@ mod version;
 mod wire;
 
 pub use clock::{Now, Timestamp};
+pub(crate) use node::MAX_KEY_LEN;
 pub use node::{
-    ChangeSet, CloseReason, ConnectionId, KeyChange, KeyInfo, KeyPage, MAX_KEY_LEN, MAX_VALUE_LEN, Node,
-    NodeCounters, NodeOutput, NodeSettings, NodeStatus, Readiness, RevisionTooOld, Timings, VersionedValue,
-    WriteCondition, WriteError, WriteReceipt,
+    ChangeSet, CloseReason, ConnectionId, KeyChange, KeyInfo, KeyPage, MAX_VALUE_LEN, Node, NodeCounters,
+    NodeOutput, NodeSettings, NodeStatus, Readiness, RevisionTooOld, VersionedValue, WriteCondition,
+    WriteError, WriteReceipt,
 };
 pub use snapshot::{
     JournalWriter, SkippedEntries, SnapshotBlock, SnapshotError, SnapshotOutdated, SnapshotReader,

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Maximum size of a header list, calculated as in RFC 9113, 6.5.2.
-pub const MAX_HEADER_LIST_BYTES: usize = 64 * 1024;
+pub(crate) const MAX_HEADER_LIST_BYTES: usize = 64 * 1024;
 
 /// Maximum number of header fields. All `cookie` fields together count as one.
 pub const MAX_FIELDS: usize = 1024;

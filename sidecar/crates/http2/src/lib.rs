@@ -26,6 +26,7 @@ pub use connection::{Connection, HeaderWriter, Keepalive, MemoryPressure, Pseudo
 pub use error::{Error, PeerLimit, Reason};
 pub use event::{Event, ResetCause};
 pub use frame::PREFACE;
-pub use head::{DecodedHead, HeaderField, MAX_FIELDS, MAX_HEADER_LIST_BYTES};
+pub(crate) use head::MAX_HEADER_LIST_BYTES;
+pub use head::{DecodedHead, HeaderField, MAX_FIELDS};
 pub use names::HeaderId;
 pub use streams::StreamId;

@@ -6,7 +6,7 @@
 pub struct HeaderId(u8);
 
 impl HeaderId {
-    pub const OTHER: Self = Self(0);
+    pub(crate) const OTHER: Self = Self(0);
     pub(crate) const AUTHORITY: Self = Self(1);
     pub(crate) const METHOD: Self = Self(2);
     pub(crate) const PATH: Self = Self(4);
@@ -55,7 +55,7 @@ impl HeaderId {
     }
 
     /// Returns `true` for connection-specific headers, which HTTP/2 forbids (RFC 9113, 8.2.2).
-    pub fn is_connection_specific(self) -> bool {
+    pub(crate) fn is_connection_specific(self) -> bool {
         matches!(
             self,
             Self::CONNECTION

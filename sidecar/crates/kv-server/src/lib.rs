@@ -31,7 +31,6 @@ pub use api::ListenerBackends;
 pub use directory::DirectoryError;
 pub use metrics::DESCRIPTORS;
 pub use metrics::KvMetrics;
-pub use peers::{PeerCredentials, PeerTrust, SharedKey};
 pub use prefix_values::{PrefixTooLarge, PrefixValues};
 pub use service::{KvError, KvListener, KvService, PreparedKvConfig};
 pub use settings::validate_config;

@@ -36,7 +36,7 @@ impl KvHandle {
     }
 
     /// Like [`Self::put`], but the value expires after `ttl`.
-    pub async fn put_with_ttl(
+    pub(crate) async fn put_with_ttl(
         &self,
         key: &str,
         value: Vec<u8>,
@@ -84,7 +84,10 @@ impl KvHandle {
     }
 
     /// Like [`Self::watch`], for all keys with `prefix` and their values.
-    pub async fn watch_values(&self, prefix: &str) -> Result<watch::Receiver<PrefixValues>, StoreClosed> {
+    pub(crate) async fn watch_values(
+        &self,
+        prefix: &str,
+    ) -> Result<watch::Receiver<PrefixValues>, StoreClosed> {
         self.send_and_await_reply(|reply| StoreCommand::WatchValues { prefix: prefix.into(), reply }).await
     }
 

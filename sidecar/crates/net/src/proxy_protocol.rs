@@ -50,7 +50,7 @@ impl ProxiedAddresses {
 
 /// The reason why a PROXY protocol header is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ProxyHeaderError {
+pub(crate) enum ProxyHeaderError {
     #[error("the connection does not begin with a PROXY protocol header")]
     Missing,
     #[error("invalid PROXY protocol v1 line")]
@@ -111,7 +111,7 @@ async fn read_header(socket: &mut Socket) -> io::Result<Option<ProxiedAddresses>
 ///
 /// The `ppp` crate is not used here, because it accepts `+2` as a port and rejects both `080` and a long
 /// `UNKNOWN` line.
-pub fn parse_v1(line: &[u8]) -> Result<Option<ProxiedAddresses>, ProxyHeaderError> {
+fn parse_v1(line: &[u8]) -> Result<Option<ProxiedAddresses>, ProxyHeaderError> {
     let line = line
         .strip_suffix(b"\r\n")
         .and_then(|line| std::str::from_utf8(line).ok())

@@ -35,7 +35,7 @@ pub enum AttemptFailure {
 
 impl AttemptFailure {
     /// Returns `true` if the backend may have processed the request, so that another attempt repeats it.
-    pub fn may_be_processed(self) -> bool {
+    pub(crate) fn may_be_processed(self) -> bool {
         matches!(
             self,
             Self::StaleConnection

@@ -282,7 +282,7 @@ impl<D> Backend<D> {
     }
 
     /// Returns `true` if the latest health check failed, even if too few have failed to mark the backend as down.
-    pub fn failed_last_check(&self) -> bool {
+    pub(crate) fn failed_last_check(&self) -> bool {
         matches!(self.check_result_since(0), Some(CheckResult::Refused | CheckResult::Failed))
     }
 
@@ -290,7 +290,7 @@ impl<D> Backend<D> {
         self.shared.checks_enabled()
     }
 
-    pub fn has_recent_connect_failure(&self) -> bool {
+    pub(crate) fn has_recent_connect_failure(&self) -> bool {
         self.recent_connect_failure.load(Ordering::Relaxed)
     }
 
@@ -304,7 +304,7 @@ impl<D> Backend<D> {
     }
 
     /// Returns `true` if the backend should be picked only when its site has no other.
-    pub fn is_last_resort(&self) -> bool {
+    pub(crate) fn is_last_resort(&self) -> bool {
         self.has_recent_connect_failure()
             || self.server_at_connection_limit.load(Ordering::Relaxed)
             || self.is_hung()
@@ -330,18 +330,18 @@ impl<D> Backend<D> {
     }
 
     /// Returns how many times the backend has been ejected.
-    pub fn ejection_count(&self) -> u64 {
+    pub(crate) fn ejection_count(&self) -> u64 {
         self.ejection_count.load(Ordering::Relaxed)
     }
 
     /// Returns the total time that the backend has been down.
-    pub fn downtime(&self) -> Duration {
+    pub(crate) fn downtime(&self) -> Duration {
         self.downtime.total(Instant::now())
     }
 
     /// Returns the duration of the current or most recent outage, or `None` if the backend has never been
     /// down.
-    pub fn last_downtime(&self) -> Option<Duration> {
+    pub(crate) fn last_downtime(&self) -> Option<Duration> {
         self.downtime.last_outage(Instant::now())
     }
 

@@ -95,7 +95,7 @@ impl SourceHandle {
     }
 
     /// Waits until some listener cannot reach any of the source's backends.
-    pub async fn wait_until_backends_unreachable(&self) {
+    pub(crate) async fn wait_until_backends_unreachable(&self) {
         // This cannot fail, because `self` holds a sender.
         let _ = self.unreachable_report_count.subscribe().wait_for(|count| *count > 0).await;
     }

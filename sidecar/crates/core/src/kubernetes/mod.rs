@@ -60,7 +60,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// Creates a `Cluster` that uses an existing client.
-    pub fn with_client(client: Client) -> Self {
+    #[cfg(test)]
+    pub(crate) fn with_client(client: Client) -> Self {
         Self { client: OnceCell::new_with(Some(client)), ..Self::default() }
     }
 
@@ -81,7 +82,7 @@ impl Cluster {
 
     /// Returns `true` only if the API server reports that it does not serve `group_version`. Timeouts and
     /// other errors return `false`.
-    pub async fn is_api_missing(&self, group_version: &str) -> bool {
+    pub(crate) async fn is_api_missing(&self, group_version: &str) -> bool {
         let Ok(client) = self.client().await else { return false };
         let resources =
             time::timeout(DISCOVERY_TIMEOUT, client.list_api_group_resources(group_version)).await;
@@ -196,17 +197,17 @@ where
 {
     /// Watches through the operator's relay if there is one. The relay serves ConfigMaps by name and the
     /// EndpointSlices of a Service.
-    pub fn via_relay(self) -> Self {
+    pub(crate) fn via_relay(self) -> Self {
         Self { target: WatchTarget::Relay { fallback_at: None }, ..self }
     }
 
     /// Returns `true` if the relay is unreachable but the watcher has not fallen back to the API server yet.
-    pub fn is_relay_unreachable(&self) -> bool {
+    pub(crate) fn is_relay_unreachable(&self) -> bool {
         self.target.is_relay_unreachable()
     }
 
     /// Switches to the API server immediately.
-    pub fn fall_back_to_api_server(&mut self) {
+    pub(crate) fn fall_back_to_api_server(&mut self) {
         tracing::info!(what = self.description, "falling back from the relay to the API server");
         self.target.fall_back_to_api_server();
         (self.events, self.pending_delay) = (None, None);

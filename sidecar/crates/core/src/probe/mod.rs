@@ -53,7 +53,7 @@ pub enum Probe {
 
 /// The replication role that a server is required to have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplicationRole {
+pub(crate) enum ReplicationRole {
     Postgres(PostgresRole),
     Redis(RedisRole),
 }
@@ -116,7 +116,7 @@ impl ProbeError {
 
     /// Returns `true` if the server reported that it is at its connection limit. It may still be serving its
     /// existing connections.
-    pub fn is_server_full(&self) -> bool {
+    pub(crate) fn is_server_full(&self) -> bool {
         matches!(
             self,
             Self::Postgres(PostgresProbeError::TooManyConnections { .. })
@@ -128,7 +128,7 @@ impl ProbeError {
 
 impl Probe {
     /// Returns the configured probe for a TCP or UDP listener, which defaults to a TCP connect.
-    pub fn for_l4(check: &ServerCheck) -> Self {
+    pub(crate) fn for_l4(check: &ServerCheck) -> Self {
         let http = check.http.as_ref().map(|http| Self::Http(http.into()));
         let postgres = || check.postgres.clone().map(Self::Postgres);
         let mysql = || check.mysql.clone().map(Self::Mysql);
@@ -138,7 +138,7 @@ impl Probe {
     }
 
     /// Returns the role that a server must have to pass, or `None` if any role is accepted.
-    pub fn required_role(&self) -> Option<ReplicationRole> {
+    pub(crate) fn required_role(&self) -> Option<ReplicationRole> {
         match self {
             Self::Postgres(postgres) => postgres.role.map(ReplicationRole::Postgres),
             Self::Redis(redis) => redis.role.map(ReplicationRole::Redis),

@@ -53,10 +53,10 @@ pub use self::{
         ChangeSet, KeyChange, KeyInfo, KeyPage, RevisionTooOld, VersionedValue, WriteCondition, WriteReceipt,
     },
     output::{CloseReason, ConnectionId, NodeOutput},
-    settings::{MAX_KEY_LEN, MAX_VALUE_LEN, NodeSettings},
+    settings::{MAX_VALUE_LEN, NodeSettings},
     status::{NodeCounters, NodeStatus, Readiness},
-    timings::Timings,
 };
+pub(crate) use self::{settings::MAX_KEY_LEN, timings::Timings};
 #[cfg(test)]
 use crate::simulation::Invariant;
 use crate::{
@@ -147,7 +147,7 @@ impl Node {
         Self::with_timings(settings, Timings::default(), now)
     }
 
-    pub fn with_timings(settings: NodeSettings, timings: Timings, now: Now) -> Self {
+    pub(crate) fn with_timings(settings: NodeSettings, timings: Timings, now: Now) -> Self {
         Self {
             timings,
             rng: fastrand::Rng::with_seed(settings.seed),
@@ -1260,7 +1260,7 @@ impl Node {
     }
 
     /// Returns the number of local writes that no peer is known to have.
-    pub fn unreplicated_write_count(&self) -> usize {
+    pub(crate) fn unreplicated_write_count(&self) -> usize {
         self.replication.unreplicated_count()
     }
 
@@ -1841,7 +1841,7 @@ impl Node {
         Self::restore_with_timings(settings, Timings::default(), now, input)
     }
 
-    pub fn restore_with_timings(
+    pub(crate) fn restore_with_timings(
         settings: NodeSettings,
         timings: Timings,
         now: Now,

@@ -1,7 +1,7 @@
 //! Node configuration and size limits.
 
 /// Maximum key length in bytes.
-pub const MAX_KEY_LEN: usize = 1024;
+pub(crate) const MAX_KEY_LEN: usize = 1024;
 
 /// Maximum value length in bytes.
 pub const MAX_VALUE_LEN: usize = 1024 * 1024;

@@ -5,26 +5,26 @@ use std::time::Duration;
 /// Protocol intervals and timeouts, which must match on all nodes of a group. Production uses the defaults;
 /// tests shorten them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timings {
+pub(crate) struct Timings {
     /// Interval between the anti-entropy rounds that a node initiates, with 20% jitter.
-    pub round_interval: Duration,
+    pub(crate) round_interval: Duration,
     /// How long new writes are held so that they can be pushed in one batch.
-    pub push_coalesce_delay: Duration,
+    pub(crate) push_coalesce_delay: Duration,
     /// Interval at which one connection is replaced by another, so that every pair of peers eventually
     /// connects.
-    pub connection_rotation_interval: Duration,
+    pub(crate) connection_rotation_interval: Duration,
     /// A connection is closed if the peer does not reply within this time.
-    pub reply_timeout: Duration,
+    pub(crate) reply_timeout: Duration,
     /// A node that finds no synced peer within this time starts serving its local data.
-    pub startup_timeout: Duration,
+    pub(crate) startup_timeout: Duration,
     /// How far the low watermark stays behind the clock. This leaves time for new pods to be discovered, and
     /// for in-flight messages from departed nodes to arrive.
-    pub watermark_lag: Duration,
+    pub(crate) watermark_lag: Duration,
     /// Tombstones are not collected until the group has been running this long, because pods that start late
     /// may restore deleted keys from old snapshots.
-    pub min_group_age: Duration,
+    pub(crate) min_group_age: Duration,
     /// Tombstone collection stops waiting for a peer once it has been unreachable for this long.
-    pub absence_timeout: Duration,
+    pub(crate) absence_timeout: Duration,
 }
 
 impl Default for Timings {

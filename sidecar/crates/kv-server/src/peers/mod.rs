@@ -35,10 +35,7 @@ use self::{
     link::{PeerLink, PeerStream},
     network::PeerNetwork,
 };
-pub use self::{
-    shared_key::SharedKey,
-    trust::{PeerCredentials, PeerTrust},
-};
+pub(crate) use self::{shared_key::SharedKey, trust::PeerTrust};
 use super::{local::LocalStore, log_limiter::LogLimiter};
 
 /// Maximum number of inbound peer connections. This is generous: in a group of a thousand stores, each has

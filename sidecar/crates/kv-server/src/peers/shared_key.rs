@@ -34,11 +34,11 @@ const ED25519_PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// A secret shared by all peers in a group.
-pub struct SharedKey(ring::hkdf::Prk);
+pub(crate) struct SharedKey(ring::hkdf::Prk);
 
 impl SharedKey {
     /// Reads the key from a file, ignoring trailing whitespace.
-    pub fn read(path: &str) -> Result<Self, Problem> {
+    pub(crate) fn read(path: &str) -> Result<Self, Problem> {
         let bytes = watched_file::read(path, MAX_KEY_FILE_BYTES)?;
         let key = bytes.trim_ascii_end();
         if key.len() < MIN_KEY_BYTES {
@@ -49,13 +49,13 @@ impl SharedKey {
     }
 
     /// Derives the key that peers use to hash their data when comparing it.
-    pub fn digest_key(&self, group: &str) -> Result<[u8; 32], Problem> {
+    pub(crate) fn digest_key(&self, group: &str) -> Result<[u8; 32], Problem> {
         self.derive(&[DIGEST_KEY_DERIVATION_LABEL, group.as_bytes()])
     }
 
     /// Issues a certificate from the group's CA. Other groups do not accept it, even if they use the same
     /// shared key.
-    pub fn issue_certificate(&self, group: &str) -> Result<PeerTlsConfig, Problem> {
+    pub(crate) fn issue_certificate(&self, group: &str) -> Result<PeerTlsConfig, Problem> {
         let ca_key =
             [ED25519_PKCS8_PREFIX.as_slice(), &self.derive(&[CA_KEY_DERIVATION_LABEL, group.as_bytes()])?]
                 .concat();

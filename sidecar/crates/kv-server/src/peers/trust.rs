@@ -11,7 +11,7 @@ use sidecar_net::{
 
 /// Provides the current TLS configuration for each new peer connection: the certificate to present and the
 /// peers to accept.
-pub trait PeerCredentials: Send + Sync {
+pub(crate) trait PeerCredentials: Send + Sync {
     fn client_config(&self) -> Result<Arc<ClientConfig>, Problem>;
 
     fn server_config(&self) -> Result<Arc<ServerConfig>, Problem>;
@@ -22,7 +22,7 @@ pub trait PeerCredentials: Send + Sync {
 }
 
 #[derive(Clone)]
-pub enum PeerTrust {
+pub(crate) enum PeerTrust {
     /// Rejects all peers. This is used if the group name does not have the form `NAMESPACE/POLICY`, because
     /// no peer's certificate could then match the group.
     RejectAll,

@@ -5,7 +5,7 @@ use std::fmt;
 use super::CANCEL_REQUEST;
 
 /// Maximum secret length in protocol version 3.2. Earlier versions always use four bytes.
-pub const MAX_SECRET_LEN: usize = 256;
+pub(crate) const MAX_SECRET_LEN: usize = 256;
 
 /// The key for canceling a connection's queries. Anyone who has it can do so, so it is never logged.
 #[derive(Clone, PartialEq, Eq, Hash)]

@@ -7,7 +7,7 @@ use super::{CANCEL_REQUEST, GSS_REQUEST, MAX_SECRET_LEN, SSL_REQUEST};
 pub const INITIAL_HEADER_LEN: usize = 8;
 
 /// The maximum StartupMessage length that PostgreSQL accepts.
-pub const MAX_STARTUP_LEN: usize = 10_000;
+pub(crate) const MAX_STARTUP_LEN: usize = 10_000;
 
 /// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;

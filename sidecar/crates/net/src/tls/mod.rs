@@ -45,7 +45,7 @@ pub use identity::CertificateNames;
 pub use issued::IssuedCertificate;
 pub use mutual::{PeerTlsConfig, ReloadablePeerTls, accept_peer, connect_peer};
 pub use peers::TrustedPeers;
-pub use pem::{PemErrorKind, normalize_certificates};
+pub use pem::normalize_certificates;
 use rustls::{CipherSuite, SupportedCipherSuite, crypto::CryptoProvider};
 pub use server::TlsServer;
 pub use store::DESCRIPTORS;

@@ -49,7 +49,7 @@ pub(super) struct PemError {
 
 /// The kind of a PEM syntax error. Its message completes a sentence that starts with "line N".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum PemErrorKind {
+pub(crate) enum PemErrorKind {
     #[error("starts a PEM section that has no END marker")]
     MissingEnd,
     #[error("ends a PEM section that has no BEGIN marker")]

@@ -307,7 +307,7 @@ impl<D> BackendPicker<D> {
     }
 
     /// Triggers an immediate health check of every backend, in case one has recovered.
-    pub fn trigger_checks(&self) {
+    pub(crate) fn trigger_checks(&self) {
         for backend in &self.backends {
             backend.trigger_check();
         }
@@ -353,7 +353,7 @@ impl<D> BackendPicker<D> {
     }
 
     /// Returns `true` if the request's failover order ends at a site that is still being discovered or checked.
-    pub fn has_pending_site(&self, hint: &PickHint) -> bool {
+    pub(crate) fn has_pending_site(&self, hint: &PickHint) -> bool {
         hint.site.map_or(self.sites_after_pending.is_some(), |site| self.pending_sites.contains(&site))
     }
 

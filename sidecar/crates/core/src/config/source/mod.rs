@@ -62,7 +62,7 @@ impl ConfigDocument {
 }
 
 /// Returns the key with the highest configuration version that this release supports.
-pub fn newest_supported_key<'a>(keys: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn newest_supported_key<'a>(keys: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     keys.into_iter()
         .filter_map(|key| Some((crds::names::config_version(key)?, key)))
         .filter(|(version, _)| *version <= crds::config::NEWEST_CONFIG_VERSION)
