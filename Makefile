@@ -43,7 +43,7 @@ SUITES := $(patsubst %/main,%,$(basename $(wildcard $(TEST_DIRS:=/*.rs) $(TEST_D
 LOCAL_TESTS := --lib --bins $(addprefix --test=,$(notdir $(filter-out $(API_SUITES) $(OTHER_SUITES),$(SUITES))))
 API_TESTS := $(addprefix --test=,$(notdir $(API_SUITES)))
 # The other scenarios need both IP families or a database image, or do not depend on the IP family.
-IPV6_SCENARIOS := $(patsubst %,--skip=%::,configuration databases dual_stack platform references routes webhooks)
+IPV6_SCENARIOS := $(patsubst %,--skip=%::,all_parts configuration databases dual_stack platform references routes webhooks)
 IPV6_SCENARIOS += --skip=examples::all_in_one
 # Many tests wait on sockets and timers, so use more test threads than there are cores. The runner unlocks libtest's
 # --report-time; setting the variable for cargo itself would rebuild dependencies.
