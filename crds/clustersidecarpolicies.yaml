@@ -141,7 +141,7 @@ spec:
                 - message: duration must be from 15m to 12h
                   rule: duration(self.duration) >= duration('15m') && duration(self.duration) <= duration('12h')
               capture:
-                description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
+                description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses an init container with the `NET_ADMIN` capability, or the node agent in a namespace that forbids it. Defaults to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect
@@ -885,11 +885,10 @@ spec:
                           - secret
                           type: object
                         basic:
-                          description: Authenticates clients by HTTP Basic authentication.
+                          description: Authenticates clients by HTTP Basic authentication. See the policy reference.
                           nullable: true
                           properties:
                             secret:
-                              description: 'Secret in `htpasswd -B` format, with one user per line: a name, a colon, and a bcrypt password hash.'
                               properties:
                                 key:
                                   maxLength: 253
@@ -1602,7 +1601,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum total size of responses in the bucket. Default: 100Gi.'
+                          description: Maximum total size of responses in the bucket; for the disk, use `local.capacity`. Defaults to `100Gi`.
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0

@@ -141,7 +141,7 @@ spec:
                 - message: duration must be from 15m to 12h
                   rule: duration(self.duration) >= duration('15m') && duration(self.duration) <= duration('12h')
               capture:
-                description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
+                description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses an init container with the `NET_ADMIN` capability, or the node agent in a namespace that forbids it. Defaults to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect
@@ -788,16 +788,14 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             claimHeaders:
-                              description: Claims to forward to the backend as headers.
+                              description: Claims to forward to the backend as headers. See the policy reference.
                               items:
                                 properties:
                                   claim:
-                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
-                                    description: Name of the header.
                                     maxLength: 128
                                     minLength: 1
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -1379,7 +1377,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum total size of responses in the bucket. Default: 100Gi.'
+                          description: Maximum total size of responses in the bucket; for the disk, use `local.capacity`. Defaults to `100Gi`.
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -4426,11 +4424,10 @@ spec:
                           minimum: 0.0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server.
+                          description: Logs in to a MySQL or MariaDB server. See the policy reference.
                           nullable: true
                           properties:
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$

@@ -206,8 +206,8 @@ spec:
                 description: How the sidecar intercepts traffic to Services. HostsFile
                   adds their names to the pod's hosts file. Redirect installs kernel
                   rules for their IPs, so the application can listen on the same ports;
-                  it uses an init container with the `NET_ADMIN` capability. Defaults
-                  to HostsFile.
+                  it uses an init container with the `NET_ADMIN` capability, or the
+                  node agent in a namespace that forbids it. Defaults to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect
@@ -925,15 +925,14 @@ spec:
                               x-kubernetes-list-type: atomic
                             claimHeaders:
                               description: Claims to forward to the backend as headers.
+                                See the policy reference.
                               items:
                                 properties:
                                   claim:
-                                    description: Claim name, such as `sub`.
                                     maxLength: 256
                                     minLength: 1
                                     type: string
                                   header:
-                                    description: Name of the header.
                                     maxLength: 128
                                     minLength: 1
                                     pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
@@ -1597,8 +1596,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum total size of responses in the bucket.
-                            Default: 100Gi.'
+                          description: Maximum total size of responses in the bucket;
+                            for the disk, use `local.capacity`. Defaults to `100Gi`.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -5079,11 +5078,11 @@ spec:
                           minimum: 0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server.
+                          description: Logs in to a MySQL or MariaDB server. See the
+                            policy reference.
                           nullable: true
                           properties:
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -7200,8 +7199,8 @@ spec:
                 description: How the sidecar intercepts traffic to Services. HostsFile
                   adds their names to the pod's hosts file. Redirect installs kernel
                   rules for their IPs, so the application can listen on the same ports;
-                  it uses an init container with the `NET_ADMIN` capability. Defaults
-                  to HostsFile.
+                  it uses an init container with the `NET_ADMIN` capability, or the
+                  node agent in a namespace that forbids it. Defaults to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect
@@ -8008,12 +8007,10 @@ spec:
                           type: object
                         basic:
                           description: Authenticates clients by HTTP Basic authentication.
+                            See the policy reference.
                           nullable: true
                           properties:
                             secret:
-                              description: 'Secret in `htpasswd -B` format, with one
-                                user per line: a name, a colon, and a bcrypt password
-                                hash.'
                               properties:
                                 key:
                                   maxLength: 253
@@ -8790,8 +8787,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: 'Maximum total size of responses in the bucket.
-                            Default: 100Gi.'
+                          description: Maximum total size of responses in the bucket;
+                            for the disk, use `local.capacity`. Defaults to `100Gi`.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
