@@ -170,11 +170,11 @@ fn status_problems(metadata: &ObjectMeta, status: Option<&SidecarPolicyStatus>) 
         let severity = if is_as_requested { Severity::Ok } else { Severity::Note };
         (severity, format!("MutualTLS is {} ({}): {}", condition.status, condition.reason, condition.message))
     }));
-    if status.pods.missed > 0 {
-        problems.push((
-            Severity::Note,
-            format!("{} of its pods have no sidecar: restart them", status.pods.missed),
-        ));
+    for (count, state) in [(status.pods.missed, "no sidecar"), (status.pods.outdated, "an outdated sidecar")]
+    {
+        if count > 0 {
+            problems.push((Severity::Note, format!("{count} of its pods have {state}: restart them")));
+        }
     }
     problems
 }
@@ -248,6 +248,13 @@ mod tests {
             let status = json!({"observedGeneration": 2, "conditions": [condition("Enforced", enforced)]});
             assert_eq!(problems_for(&status), [(severity, "Why: do this".to_owned())]);
         }
+    }
+
+    #[test]
+    fn reports_pending_restart() {
+        let status = json!({"observedGeneration": 2, "conditions": [condition("Ready", "True")], "pods": {"outdated": 3}});
+        let message = "3 of its pods have an outdated sidecar: restart them";
+        assert_eq!(problems_for(&status), [(Severity::Note, message.to_owned())]);
     }
 
     #[test]
