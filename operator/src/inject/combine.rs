@@ -113,28 +113,28 @@ fn merge_listeners(
                 spec.copy_listener_from(&addition.spec, &listener);
                 added.push(name);
             }
-            Some(reason) => conflicts.push(PolicyConflict {
+            Some((reason, remedy)) => conflicts.push(PolicyConflict {
                 policy: addition.name_any(),
                 setting: format!("listener {name}"),
                 reason,
-                remedy: "Give it a different name or port",
+                remedy,
             }),
         }
     }
     added
 }
 
-/// Returns the reason if the listener `new` cannot be added to `spec`.
+/// Returns the reason and the remedy if the listener `new` cannot be added to `spec`.
 fn find_listener_conflict(
     spec: &SidecarPolicySpec,
     addition: &SidecarPolicy,
     new: &ListenerView<'_, BackendReference>,
-) -> Option<String> {
+) -> Option<(String, &'static str)> {
     if let Some(other) = spec.listeners().find(|other| other.name == new.name) {
-        return Some(format!("listener {} already exists", other.name));
+        return Some((format!("listener {} already exists", other.name), "Give it a different name"));
     }
     if let Some(other) = spec.listeners().find(|other| new.conflicts_with(other)) {
-        return Some(format!("listener {} uses the same port", other.name));
+        return Some((format!("listener {} uses the same port", other.name), "Give it a different port"));
     }
     if let Some(candidate) =
         addition.spec.capturing_listeners().find(|candidate| candidate.listener == new.name)
@@ -142,11 +142,14 @@ fn find_listener_conflict(
             .capturing_listeners()
             .find(|other| (&other.name, other.transport) == (&candidate.name, candidate.transport))
     {
-        return Some(format!("listener {} captures the same name", other.listener));
+        return Some((
+            format!("listener {} captures the same name", other.listener),
+            "Keep one listener for that Service or hostname",
+        ));
     }
     let store = spec.kv.as_ref().filter(|_| !new.is_udp() && !new.is_captured);
     if store.is_some_and(|store| [store.port, KV_PEERS_PORT].contains(&new.port)) {
-        return Some("the key-value store uses the same port".to_owned());
+        return Some(("the key-value store uses the same port".to_owned(), "Give it a different port"));
     }
     let socket_mount = addition.spec.injection.volume_mounts.iter().find(
         |mount| matches!(new.address, ListenAddress::Unix(socket) if socket.starts_with(&mount.mount_path)),
@@ -158,7 +161,12 @@ fn find_listener_conflict(
         let mount =
             spec.injection.volume_mounts.iter().find(|mount| mount.mount_path == needed.mount_path)?;
         let is_unusable = mount.name != needed.name || is_for_cache && mount.read_only;
-        is_unusable.then(|| format!("volume {} is mounted at {}", mount.name, mount.mount_path))
+        is_unusable.then(|| {
+            (
+                format!("volume {} is mounted at {}", mount.name, mount.mount_path),
+                "Mount its volume at a different path",
+            )
+        })
     })
 }
 
@@ -203,6 +211,7 @@ mod tests {
         let combined = combine(&main, &[more]);
         assert_eq!(combined.added_listeners["more"], ["c", "d"]);
         assert_eq!(combined.conflicts[0].reason, "listener a captures the same name");
+        assert_eq!(combined.conflicts[0].remedy, "Keep one listener for that Service or hostname");
     }
 
     #[test]
