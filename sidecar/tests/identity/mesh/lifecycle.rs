@@ -139,7 +139,13 @@ fn mesh_listener_is_absent_from_readiness_and_backends() {
     config["tcp"] = json!([{"name": "db", "port": free_port(), "backends": backends}]);
     reload(&client, &config);
     assert_eq!(get(client.admin_address, "/ready").unwrap().0, 200);
-    let body: Value = serde_json::from_str(&get(store, "/backends").unwrap().1).unwrap();
+    let mut stream = connect(store);
+    stream
+        .get_mut()
+        .write_all(b"GET /backends HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .unwrap();
+    read_head(&mut stream).unwrap();
+    let body: Value = serde_json::from_reader(stream).unwrap();
     let names: Vec<_> = body["listeners"].as_array().unwrap().iter().map(|entry| &entry["name"]).collect();
     assert_eq!(names, ["db"]);
 }
