@@ -55,10 +55,16 @@ async fn shares_body_but_authorizes_each_client() {
     let [full, part] = &mut others;
     let (full_head, part_head) = (full.receive_head().await, part.receive_head().await);
     assert_eq!(part_head.header("content-range"), Some("bytes 1000000-4999999/5000000"));
+    assert_eq!(full_head.header("content-length"), Some("5000000"));
+    // Only the last 4 MiB stay in memory, and a reader that falls behind may go to the origin.
+    let mut copy = vec![0; OBJECT_SIZE];
+    let (copy_start, copy_rest) = copy.split_at_mut(1_100_000);
+    with_step_timeout("the start of the copy", full.reader.read_exact(copy_start)).await.unwrap();
     gate.add_permits(1);
     with_step_timeout("the rest of the body", first.reader.read_exact(rest)).await.unwrap();
     assert!(body == content);
-    assert!(full.receive_body(full_head).await.unwrap() == content);
+    with_step_timeout("the rest of the copy", full.reader.read_exact(copy_rest)).await.unwrap();
+    assert!(copy == content);
     assert!(part.receive_body(part_head).await.unwrap() == content[1_000_000..]);
     assert_eq!(cached.origin.take_statuses(), [0; 0]);
 }
