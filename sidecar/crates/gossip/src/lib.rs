@@ -22,6 +22,8 @@ mod wire;
 
 pub use clock::{Now, Timestamp};
 pub(crate) use node::MAX_KEY_LEN;
+#[cfg(test)]
+use node::Timings;
 pub use node::{
     ChangeSet, CloseReason, ConnectionId, KeyChange, KeyInfo, KeyPage, MAX_VALUE_LEN, Node, NodeCounters,
     NodeOutput, NodeSettings, NodeStatus, Readiness, RevisionTooOld, VersionedValue, WriteCondition,

@@ -25,7 +25,7 @@ mod tests {
     use std::{net::SocketAddr, sync::Arc};
 
     use super::*;
-    use crate::{Node, NodeSettings, Now, WriteCondition, node::Timings, simulation::World};
+    use crate::{Node, NodeSettings, Now, Timings, WriteCondition, simulation::World};
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -6,7 +6,7 @@ use super::{
     oracle::{self, KEY_COUNT, Oracle},
     world::World,
 };
-use crate::{Node, Now, Readiness, WriteCondition, WriteError, node::Timings};
+use crate::{Node, Now, Readiness, Timings, WriteCondition, WriteError};
 
 const SECOND: Duration = Duration::from_secs(1);
 
