@@ -127,7 +127,7 @@ impl StatusPoller {
                 // If the sidecar is unresponsive or outdated, look up its IP again next time. After a node
                 // reboot, another pod may have the old IP.
                 let address = address.filter(|_| has_responded && state != ConfigSyncState::Outdated);
-                // What a starting sidecar waits for is a problem only once it is overdue.
+                // A starting sidecar is impaired only once its startup is overdue.
                 let report =
                     report.filter(|report| !report.is_starting() || state != ConfigSyncState::Pending);
                 (
