@@ -11,6 +11,10 @@ use crate::units::ValueError;
 pub const MESH_ENV_VAR: &str = "SIDECAR_MESH";
 /// Holds the pod's [`ServedPort`]s, separated by commas.
 pub const SERVED_PORTS_ENV_VAR: &str = "SIDECAR_MESH_PORTS";
+/// Holds the named TCP ports of the pod's containers, as in `http=8080,grpc=9000`.
+pub const PORT_NAMES_ENV_VAR: &str = "SIDECAR_PORT_NAMES";
+/// Holds the name of the pod's ServiceAccount, so that rules apply even before the sidecar has an identity.
+pub const ACCOUNT_ENV_VAR: &str = "SIDECAR_SERVICE_ACCOUNT";
 /// Holds the pod's UID, by which callers notice that its IP address has been reused.
 pub const POD_UID_ENV_VAR: &str = "SIDECAR_POD_UID";
 
@@ -20,7 +24,9 @@ pub enum MeshCapture {
     /// The hosts file maps Service names to loopback addresses.
     #[default]
     HostsFile,
-    /// Kernel rules redirect all outbound TCP connections.
+    /// Kernel rules redirect TCP connections in both directions, and keep the caller's address.
+    Transparent,
+    /// Kernel rules redirect only outbound TCP connections, as in the pods of older operators.
     Redirect,
     /// Like `Redirect`, and a filter resets inbound plaintext connections to ports that are not open.
     Filtered,
@@ -39,12 +45,13 @@ impl MeshCapture {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::HostsFile => "HostsFile",
+            Self::Transparent => "Transparent",
             Self::Redirect => "Redirect",
             Self::Filtered => "Filtered",
         }
     }
 
-    /// Returns `true` if all outbound TCP connections reach the sidecar.
+    /// Returns `true` if kernel rules send outbound TCP connections to the sidecar.
     pub fn redirects(self) -> bool {
         self != Self::HostsFile
     }
@@ -54,9 +61,12 @@ impl FromStr for MeshCapture {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let mut modes = [Self::HostsFile, Self::Redirect, Self::Filtered].into_iter();
+        let mut modes = [Self::HostsFile, Self::Transparent, Self::Redirect, Self::Filtered].into_iter();
         modes.find(|mode| mode.as_str().eq_ignore_ascii_case(text)).ok_or_else(|| {
-            ValueError::new(format!("{text:?} is not a capture mode"), "use HostsFile, Redirect or Filtered")
+            ValueError::new(
+                format!("{text:?} is not a capture mode"),
+                "use HostsFile, Transparent, Redirect or Filtered",
+            )
         })
     }
 }

@@ -49,11 +49,10 @@ pub struct Edge {
 #[serde(rename_all = "camelCase")]
 pub struct EdgeKey {
     pub direction: Direction,
-    /// With TLS, the peer's ServiceAccount as `NAMESPACE/NAME`. For an inbound edge that bypasses the
-    /// sidecar, the caller's IP address. Otherwise empty.
+    /// With TLS, the peer's ServiceAccount as `NAMESPACE/NAME`. Otherwise its IP address if `service` is empty.
     pub peer: String,
-    /// The called Service as `NAMESPACE/NAME`. Empty for an inbound edge that bypasses the sidecar. On an
-    /// inbound edge, this is the caller's own claim.
+    /// The called Service as `NAMESPACE/NAME`. Empty for inbound plaintext, and for a call to an address that
+    /// belongs to no Service. On an inbound edge, this is the caller's own claim.
     pub service: String,
     /// The container port. An outbound edge has the Service's port if it reached no particular pod.
     pub port: u16,
@@ -93,6 +92,10 @@ pub enum EdgeTransport {
     Bypassed,
     /// The call was not sent, because there was no backend or, in Strict mode, no tunnel.
     NoBackend,
+    /// The sidecar served a caller that has no identity, or passed on a call to a pod's skipped port.
+    Plaintext,
+    /// The sidecar rejected a caller that has no identity.
+    Rejected,
 }
 
 /// The counters of an edge.
@@ -120,6 +123,6 @@ pub struct EdgeStats {
 impl EdgeTransport {
     /// Returns `true` if the traffic was sent without encryption.
     pub fn is_plaintext(self) -> bool {
-        !matches!(self, Self::Tls | Self::NoBackend)
+        !matches!(self, Self::Tls | Self::NoBackend | Self::Rejected)
     }
 }

@@ -4,7 +4,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::form::NAME_PATTERN;
-use crate::settings::MeshAccess;
+use crate::{
+    settings::{MAX_ITEMS_PER_MESH_RULE, MeshAccess},
+    units::IpNetwork,
+};
 
 const MAX_NAMESPACES: u32 = 32;
 const MAX_EXCLUDED_SERVICES: u32 = 256;
@@ -18,8 +21,8 @@ pub struct MeshSpec {
     #[serde(flatten)]
     pub access: MeshAccess,
 
-    /// Other namespaces whose Services are captured too. Each must export its Services to this namespace
-    /// with the `sidecar.io/export-to` annotation.
+    /// Other namespaces whose Services Strict mode never calls in plaintext, and the hosts file captures. Each
+    /// must export its Services to this namespace with the `sidecar.io/export-to` annotation.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = MAX_NAMESPACES),
@@ -36,4 +39,20 @@ pub struct MeshSpec {
         extend("x-kubernetes-list-type" = "set")
     )]
     pub exclude: Vec<String>,
+
+    /// TCP ports that bypass the sidecar in both directions, with no encryption and no access rules. Needs
+    /// `capture: Redirect`, and applies to new pods.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = MAX_ITEMS_PER_MESH_RULE),
+        inner(range(min = 1, max = 65535)),
+        extend("x-kubernetes-list-type" = "set")
+    )]
+    pub skip_ports: Vec<u16>,
+
+    /// Networks that the application calls without the sidecar. Needs `capture: Redirect`, and applies to new
+    /// pods.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "set"))]
+    pub skip_networks: Vec<IpNetwork>,
 }

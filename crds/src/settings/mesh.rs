@@ -1,17 +1,24 @@
 //! The mesh's access rules, which policies and configurations share.
 
-use schemars::JsonSchema;
+use std::{borrow::Cow, fmt, net::IpAddr};
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use super::is_default;
-use crate::units::AccountPattern;
+use super::{HttpMethod, PathMatch, is_default};
+use crate::{
+    schema,
+    units::{CallerPattern, IpNetwork},
+};
 
 /// Maximum number of rules in `allow`, and in `open`.
 pub const MAX_MESH_RULES: u32 = 128;
 /// Maximum length of each list in a rule.
 pub const MAX_ITEMS_PER_MESH_RULE: u32 = 64;
-/// The name of a ServiceAccount, or `*`.
-const ACCOUNT_NAME_PATTERN: &str = r"^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$";
+/// The name of a ServiceAccount or `*`, optionally after `NAMESPACE/`.
+const ACCOUNT_NAME_PATTERN: &str = r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$";
+const PORT_NAME_PATTERN: &str = "^[-a-z0-9]*[a-z][-a-z0-9]*$";
+const GRPC_NAME_PATTERN: &str = "^[A-Za-z_][A-Za-z0-9_.]*$";
 const ANY_ACCOUNT: &str = "*";
 
 /// Decides who may call the pods of a mesh, and whether plaintext is accepted.
@@ -20,12 +27,15 @@ const ANY_ACCOUNT: &str = "*";
 pub struct MeshAccess {
     /// Permissive uses mutual TLS wherever both pods have a sidecar, and only counts the calls that `allow`
     /// would deny. Strict never sends plaintext to the mesh's Services and enforces `allow`. With
-    /// `capture: Redirect`, Strict also closes the plaintext ports of new pods. Defaults to `Permissive`.
+    /// `capture: Redirect`, Strict also rejects plaintext callers. Defaults to `Permissive`.
     #[serde(skip_serializing_if = "is_default")]
     pub mode: MeshMode,
 
-    /// The callers that each ServiceAccount admits. An account that no rule names in `to` admits every
-    /// identity.
+    /// Whether a ServiceAccount that no rule names in `to` admits every identity, or none. Defaults to `Allow`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub default: MeshDefault,
+
+    /// The callers that each ServiceAccount admits.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_MESH_RULES), extend("x-kubernetes-list-type" = "atomic"))]
     pub allow: Vec<MeshAllowRule>,
@@ -46,11 +56,21 @@ pub enum MeshMode {
     Strict,
 }
 
+/// How a mesh treats calls to an account that has no rules.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub enum MeshDefault {
+    #[default]
+    Allow,
+    Deny,
+}
+
 /// Allows some ServiceAccounts to call others.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshAllowRule {
-    /// Names of the ServiceAccounts in this namespace whose pods are called, or `*` for all of them.
+    /// Names of the ServiceAccounts whose pods are called, or `*` for all of them. In a ClusterSidecarPolicy,
+    /// `NAMESPACE/NAME` limits a name to one namespace.
     #[schemars(
         length(min = 1, max = MAX_ITEMS_PER_MESH_RULE),
         inner(length(min = 1, max = 253), regex(pattern = ACCOUNT_NAME_PATTERN)),
@@ -59,17 +79,62 @@ pub struct MeshAllowRule {
     pub to: Vec<String>,
 
     /// The callers. An empty list admits nobody.
+    #[serde(default)]
     #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
-    pub from: Vec<AccountPattern>,
+    pub from: Vec<CallerPattern>,
 
-    /// Container ports that the callers may reach. Defaults to all ports.
+    /// Callers by their source address. They need no identity, and may use plaintext.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(
-        length(max = MAX_ITEMS_PER_MESH_RULE),
-        inner(range(min = 1, max = 65535)),
-        extend("x-kubernetes-list-type" = "atomic")
-    )]
-    pub ports: Vec<u16>,
+    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
+    pub networks: Vec<IpNetwork>,
+
+    /// Container ports that the callers may reach, by number or name. Defaults to all ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
+    pub ports: Vec<MeshRulePort>,
+
+    /// The HTTP requests and gRPC calls that the callers may send. Defaults to any traffic.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(min = 1, max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
+    pub requests: Vec<MeshRequestMatch>,
+}
+
+/// A container port, by number or name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum MeshRulePort {
+    Number(u16),
+    Name(String),
+}
+
+/// Matches a request if all of its fields do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MeshRequestMatch {
+    /// Path to match, without the query. Defaults to any path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path: Option<PathMatch>,
+
+    /// Method to match, in uppercase. Defaults to any method.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub method: Option<HttpMethod>,
+
+    /// gRPC service and method to match.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grpc_method: Option<MeshGrpcMethod>,
+}
+
+/// Matches gRPC calls by their exact names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MeshGrpcMethod {
+    /// The service with its package, such as `pay.Pay`.
+    #[schemars(length(max = 256), regex(pattern = GRPC_NAME_PATTERN))]
+    pub service: String,
+
+    /// The method, such as `Charge`. Defaults to all methods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256), regex(pattern = GRPC_NAME_PATTERN))]
+    pub method: Option<String>,
 }
 
 /// Opens ports to every caller.
@@ -94,21 +159,62 @@ pub struct MeshOpenRule {
     pub ports: Vec<u16>,
 }
 
+/// A connection to a pod, as the rules see it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct MeshCall<'a> {
+    /// The namespace and name of the caller's ServiceAccount, or `None` for plaintext.
+    pub caller: Option<(&'a str, &'a str)>,
+    pub source: Option<IpAddr>,
+    /// The namespace and name of the called pod's ServiceAccount.
+    pub callee: (&'a str, &'a str),
+    pub port: u16,
+    /// The called pod's named ports.
+    pub port_names: &'a [(String, u16)],
+}
+
+/// The rules' answer to a connection. The mode decides whether it is enforced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MeshDecision<'a> {
+    Allow,
+    /// The connection must be HTTP, and each request must match one of these.
+    Requests(Vec<&'a MeshRequestMatch>),
+    Deny,
+}
+
 impl MeshAccess {
+    pub fn decide(&self, call: &MeshCall<'_>) -> MeshDecision<'_> {
+        let mut rules = self.allow.iter().filter(|rule| names_account(&rule.to, call.callee)).peekable();
+        let is_unrestricted = self.default == MeshDefault::Allow && rules.peek().is_none();
+        if is_unrestricted && call.caller.is_some()
+            || self.open_rules(call.callee).any(|rule| rule.ports.contains(&call.port))
+        {
+            return MeshDecision::Allow;
+        }
+        let mut requests = Vec::new();
+        for rule in rules.filter(|rule| rule.admits(call)) {
+            if rule.requests.is_empty() {
+                return MeshDecision::Allow;
+            }
+            requests.extend(&rule.requests);
+        }
+        if requests.is_empty() { MeshDecision::Deny } else { MeshDecision::Requests(requests) }
+    }
+
+    fn open_rules(&self, account: (&str, &str)) -> impl Iterator<Item = &MeshOpenRule> {
+        self.open.iter().filter(move |rule| rule.to.is_empty() || names_account(&rule.to, account))
+    }
+
     /// Returns `true` if the rules let a caller reach `port` on a pod that runs as `account`. The mode
     /// decides whether that answer is enforced.
     pub fn allows(&self, caller_namespace: &str, caller_name: &str, account: &str, port: u16) -> bool {
-        let mut rules = self.allow.iter().filter(|rule| names_account(&rule.to, account)).peekable();
-        let admits = |rule: &MeshAllowRule| {
-            (rule.ports.is_empty() || rule.ports.contains(&port))
-                && rule.from.iter().any(|caller| caller.matches(caller_namespace, caller_name))
-        };
-        rules.peek().is_none() || rules.any(admits) || self.open_ports(account).contains(&port)
+        let caller = Some((caller_namespace, caller_name));
+        self.decide(&MeshCall { caller, callee: ("", account), port, ..MeshCall::default() })
+            == MeshDecision::Allow
     }
 
     /// Returns the sorted ports that pods running as `account` open to every caller.
     pub fn open_ports(&self, account: &str) -> Vec<u16> {
-        let rules = self.open.iter().filter(|rule| rule.to.is_empty() || names_account(&rule.to, account));
+        let rules = self.open_rules(("", account));
         let mut ports: Vec<u16> = rules.flat_map(|rule| &rule.ports).copied().collect();
         ports.sort_unstable();
         ports.dedup();
@@ -116,8 +222,48 @@ impl MeshAccess {
     }
 }
 
-fn names_account(names: &[String], account: &str) -> bool {
-    names.iter().any(|name| name == account || name == ANY_ACCOUNT)
+impl MeshAllowRule {
+    fn admits(&self, call: &MeshCall<'_>) -> bool {
+        let is_port = |port: &MeshRulePort| match port {
+            MeshRulePort::Number(number) => *number == call.port,
+            MeshRulePort::Name(name) => {
+                call.port_names.iter().any(|named| named.0 == *name && named.1 == call.port)
+            }
+        };
+        let has_caller =
+            |(namespace, name)| self.from.iter().any(|from| from.matches(namespace, name, call.callee.0));
+        let has_source = |source| self.networks.iter().any(|network| network.contains(source));
+        (self.ports.is_empty() || self.ports.iter().any(is_port))
+            && (call.caller.is_some_and(has_caller) || call.source.is_some_and(has_source))
+    }
+}
+
+fn names_account(entries: &[String], (namespace, account): (&str, &str)) -> bool {
+    let mut entries = entries.iter().map(|entry| entry.split_once('/').unwrap_or((namespace, entry)));
+    entries.any(|(owner, name)| owner == namespace && (name == account || name == ANY_ACCOUNT))
+}
+
+impl fmt::Display for MeshRulePort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => number.fmt(f),
+            Self::Name(name) => name.fmt(f),
+        }
+    }
+}
+
+impl JsonSchema for MeshRulePort {
+    fn schema_name() -> Cow<'static, str> {
+        "MeshRulePort".into()
+    }
+
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        schema::string_or_integer_schema(PORT_NAME_PATTERN, 15, 1..=65535, None)
+    }
 }
 
 #[cfg(test)]

@@ -71,7 +71,10 @@ pub use kv::{DEFAULT_KV_PORT, KvSettings, KvSnapshotSettings, MAX_KV_SIZE, MIN_K
 pub use l4_site::L4Site;
 pub(crate) use limits::MAX_RATE_LIMITS;
 pub use limits::{MAX_RATE_LIMIT_PERIOD, RateLimit, RateLimitScope};
-pub use mesh::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess, MeshAllowRule, MeshMode, MeshOpenRule};
+pub use mesh::{
+    MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess, MeshAllowRule, MeshCall, MeshDecision, MeshDefault,
+    MeshGrpcMethod, MeshMode, MeshOpenRule, MeshRequestMatch, MeshRulePort,
+};
 pub use oidc::{
     AuthorizationParameter, BearerIssuer, BearerTokens, MAX_SESSION_DURATION, MIN_SESSION_DURATION,
     OidcEndpoints, OidcSettings, RESERVED_AUTHORIZATION_PARAMETERS,

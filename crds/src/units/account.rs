@@ -9,7 +9,7 @@ const PATTERN: &str = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-
 const MAX_NAMESPACE_LEN: usize = 63;
 /// Maximum length of `NAMESPACE/NAME`: 63 characters for the namespace, one for the slash and 253 for the
 /// name.
-const MAX_ACCOUNT_PATTERN_LEN: u32 = 317;
+pub(super) const MAX_ACCOUNT_PATTERN_LEN: u32 = 317;
 
 /// Matches every account in a namespace.
 const WILDCARD: &str = "*";

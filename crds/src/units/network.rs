@@ -16,6 +16,15 @@ pub struct IpNetwork {
 }
 
 impl IpNetwork {
+    /// Returns the address as it was written, which may have bits set beyond the prefix.
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    pub fn prefix_len(&self) -> u32 {
+        self.prefix_len
+    }
+
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         let network = self.address;

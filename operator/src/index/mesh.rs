@@ -56,17 +56,27 @@ impl MeshSelection {
         let Self { policy, namespaces, exclude, sources } = self;
         let state = MeshState::Retained;
         if sources.is_empty() {
-            return vec![MeshBlock { policy, spec: MeshSpec { access, namespaces, exclude }, state }];
+            return vec![MeshBlock {
+                policy,
+                spec: MeshSpec { access, namespaces, exclude, ..MeshSpec::default() },
+                state,
+            }];
         }
         let mut allow = access.allow.into_iter();
         let mut open = access.open.into_iter();
         let to_block = |source: MeshSource| {
             let access = MeshAccess {
+                default: Default::default(),
                 mode: source.mode,
                 allow: allow.by_ref().take(source.allow_rules).collect(),
                 open: open.by_ref().take(source.open_rules).collect(),
             };
-            let spec = MeshSpec { access, namespaces: source.namespaces, exclude: source.exclude };
+            let spec = MeshSpec {
+                access,
+                namespaces: source.namespaces,
+                exclude: source.exclude,
+                ..MeshSpec::default()
+            };
             MeshBlock { policy: source.policy, spec, state }
         };
         sources.into_iter().map(to_block).collect()
@@ -178,7 +188,7 @@ impl EffectiveMesh {
             to = vec!["*".to_owned()];
         }
         if !to.is_empty() {
-            kept.allow.push(MeshAllowRule { to, from: Vec::new(), ports: Vec::new() });
+            kept.allow.push(MeshAllowRule { to, ..MeshAllowRule::default() });
         }
         block.spec.access = kept;
         self.spec = merge_blocks(&self.blocks);

@@ -37,7 +37,9 @@ impl<'a> MeshDrift<'a> {
         let desired = desired_capture(spec);
         let uses_hosts_file = match desired {
             Some(MeshCapture::HostsFile) => true,
-            Some(MeshCapture::Redirect) => !settings.node_agent && !services.allows_net_admin(namespace),
+            Some(MeshCapture::Transparent | MeshCapture::Redirect) => {
+                !settings.node_agent && !services.allows_net_admin(namespace)
+            }
             Some(MeshCapture::Filtered) | None => false,
         };
         let mesh = spec.mesh.as_ref();
@@ -54,7 +56,7 @@ impl<'a> MeshDrift<'a> {
         match pod.capture {
             None => false,
             Some(MeshCapture::HostsFile) => !self.uses_hosts_file || self.misses_service(&pod, annotations),
-            Some(MeshCapture::Redirect) => self.desired != pod.capture,
+            Some(MeshCapture::Transparent | MeshCapture::Redirect) => self.desired != pod.capture,
             Some(MeshCapture::Filtered) => {
                 let account = annotations.get(annotations::SERVICE_ACCOUNT).map_or("default", String::as_str);
                 self.desired != pod.capture

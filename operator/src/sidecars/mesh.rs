@@ -53,7 +53,8 @@ impl MeshSummary {
 
 fn describe_plaintext(edge: &EdgeKey) -> Option<String> {
     let cause = match edge.transport {
-        EdgeTransport::Tls | EdgeTransport::NoBackend => return None,
+        EdgeTransport::Tls | EdgeTransport::NoBackend | EdgeTransport::Rejected => return None,
+        EdgeTransport::Plaintext => "the caller has no identity",
         EdgeTransport::Refused => "the server is not meshed",
         EdgeTransport::Blocked => "port 15472 is blocked",
         EdgeTransport::HandshakeFailed => "the handshake failed",

@@ -329,5 +329,7 @@ fn describe_transport(transport: EdgeTransport) -> &'static str {
         EdgeTransport::ClusterIp => "plain (cluster IP)",
         EdgeTransport::Bypassed => "plain (bypassed)",
         EdgeTransport::NoBackend => "not sent",
+        EdgeTransport::Plaintext => "plain",
+        EdgeTransport::Rejected => "rejected",
     }
 }

@@ -57,7 +57,7 @@ impl fmt::Display for PodMeshState {
         f.write_str(match self.capture {
             None => "not meshed",
             Some(MeshCapture::HostsFile) => "HostsFile",
-            Some(MeshCapture::Redirect) => "Redirect",
+            Some(MeshCapture::Transparent | MeshCapture::Redirect) => "Redirect",
             Some(MeshCapture::Filtered) => "Redirect, plaintext ports closed",
         })?;
         if !self.open_ports.is_empty() {

@@ -12,7 +12,7 @@ mod l4;
 mod oauth2_proxy;
 mod routes;
 
-use crds::config::{AwsCredentials, MeshAccess, SidecarConfig};
+use crds::config::{AwsCredentials, MeshAccess, MeshRulePort, SidecarConfig};
 
 use super::{Problem, field_scope::FieldScope};
 
@@ -57,7 +57,12 @@ pub fn empty_feature_warning(path: &str) -> Problem {
 
 fn check_mesh_access(access: &MeshAccess, scope: &mut FieldScope<'_>) {
     for (index, rule) in access.allow.iter().enumerate() {
-        let is_open = |port: &&u16| rule.to.iter().all(|account| access.open_ports(account).contains(port));
+        let is_open = |port: &&MeshRulePort| match port {
+            MeshRulePort::Number(port) => {
+                rule.to.iter().all(|account| access.open_ports(account).contains(port))
+            }
+            MeshRulePort::Name(_) => false,
+        };
         if let Some(port) = rule.ports.iter().find(is_open) {
             let message = format!("port {port} is also in open, so it accepts every caller");
             scope.list_item("allow", index).field("ports").report(message, "remove it from one of the lists");
