@@ -32,9 +32,9 @@ pub async fn wait_until(description: &str, condition: impl FnMut() -> bool) {
 
 /// Polls until `condition` holds, without a timeout.
 pub async fn poll_until_true(mut condition: impl FnMut() -> bool) {
-    let mut tick = tokio::time::interval(POLL_INTERVAL);
     while !condition() {
-        tick.tick().await;
+        // An interval would not yield if `condition` took longer than its period.
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
