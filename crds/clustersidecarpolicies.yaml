@@ -476,37 +476,32 @@ spec:
                           pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
                           type: string
                         reload:
-                          description: 'How to notify the application when the file changes: by HTTP request or signal.'
+                          description: 'How to notify the application when the file changes: by HTTP request or signal. See the policy reference.'
                           nullable: true
                           properties:
                             method:
-                              description: 'HTTP method of the request. Default: POST.'
                               enum:
                               - POST
                               - PUT
                               - GET
                               type: string
                             path:
-                              description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
-                              description: Port on 127.0.0.1 to send the reload request to.
                               maximum: 65535.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             process:
-                              description: Name of the process to signal, such as `nginx`.
                               maxLength: 255
                               minLength: 1
                               nullable: true
                               type: string
                             signal:
-                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -515,7 +510,6 @@ spec:
                               nullable: true
                               type: string
                             timeout:
-                              description: Timeout for the request, at least 1s. Defaults to `30s`.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -543,22 +537,19 @@ spec:
                           - name
                           type: object
                         template:
-                          description: Template that combines values from keys, ConfigMaps and Secrets.
+                          description: Template that combines values from keys, ConfigMaps and Secrets. See the policy reference.
                           nullable: true
                           properties:
                             quietPeriod:
-                              description: Delays an update until no value has changed for this long, so that related changes take effect together.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             text:
-                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
-                              description: Template variables. See the policy reference.
                               items:
                                 properties:
                                   configMap:
@@ -1010,10 +1001,11 @@ spec:
                           - message: timeout must be longer than zero, and at most 1m
                             rule: 'duration((has(self.timeout) ? self.timeout : ''5s'')) > duration(''0s'') && duration((has(self.timeout) ? self.timeout : ''5s'')) <= duration(''1m'')'
                         jwt:
-                          description: Authenticates clients by a JSON Web Token (JWT). See the policy reference.
+                          description: Authenticates clients by a JSON Web Token (JWT).
                           nullable: true
                           properties:
                             algorithms:
+                              description: Accepted signature algorithms. Defaults to all supported algorithms.
                               items:
                                 enum:
                                 - RS256
@@ -1031,6 +1023,7 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             audiences:
+                              description: Accepted values of the token's `aud` claim.
                               items:
                                 maxLength: 512
                                 minLength: 1
@@ -1039,6 +1032,7 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             claimHeaders:
+                              description: Claims to forward to the backend as headers. See the policy reference.
                               items:
                                 properties:
                                   claim:
@@ -1058,17 +1052,21 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             forward:
+                              description: 'Whether to forward the token to the backend. Default: true.'
                               type: boolean
                             header:
+                              description: 'Header that carries the token. Default: Authorization.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             issuer:
+                              description: Required value of the token's `iss` claim.
                               maxLength: 512
                               minLength: 1
                               type: string
                             jwks:
+                              description: The issuer's signing keys. See the policy reference.
                               properties:
                                 refresh:
                                   maxLength: 32
@@ -1175,6 +1173,7 @@ spec:
                               - message: refresh must be 10s to 24h
                                 rule: 'duration((has(self.refresh) ? self.refresh : ''5m'')) >= duration(''10s'') && duration((has(self.refresh) ? self.refresh : ''5m'')) <= duration(''24h'')'
                             leeway:
+                              description: 'Allowed clock skew between the issuer and the sidecar. Default: 30s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
@@ -1985,39 +1984,33 @@ spec:
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits.
+                      description: Request rate limits. See the policy reference.
                       items:
                         properties:
                           burst:
-                            description: Maximum burst of requests after an idle period. Defaults to the value of `requests`.
                             maximum: 100000.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           header:
-                            description: Header that groups requests when `scope` is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             minLength: 1
                             nullable: true
                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                             type: string
                           name:
-                            description: Name of the limit in responses, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           per:
-                            description: 'Period that `requests` applies to. Default: 1s.'
                             maxLength: 32
                             pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                             type: string
                           requests:
-                            description: Number of requests allowed per period (see `per`).
                             maximum: 1000000.0
                             minimum: 1.0
                             type: integer
                           scope:
-                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -2042,22 +2035,19 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     retries:
-                      description: Which requests are retried, how many times and after what delay.
+                      description: Which requests are retried, how many times and after what delay. See the policy reference.
                       properties:
                         attempts:
-                          description: Maximum number of retries after the first try. Defaults to `2`.
                           maximum: 10.0
                           minimum: 0.0
                           nullable: true
                           type: integer
                         backoff:
-                          description: Minimum delay before a retry. Defaults to no delay.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         codes:
-                          description: HTTP statuses, from 400 to 599, that trigger a retry. Defaults to 502, 503 and 504.
                           items:
                             maximum: 599.0
                             minimum: 400.0
@@ -2067,7 +2057,6 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         grpcCodes:
-                          description: gRPC statuses, such as UNAVAILABLE, that trigger a retry regardless of `methods`. Defaults to none.
                           items:
                             enum:
                             - CANCELLED
@@ -2092,7 +2081,6 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         methods:
-                          description: HTTP methods, in uppercase, that are safe to retry after a backend has received the request. Defaults to GET, HEAD and OPTIONS without a body.
                           items:
                             maxLength: 32
                             minLength: 1
@@ -2103,15 +2091,13 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         slow:
-                          description: If true, a GET or HEAD is retried on another backend whenever `timeouts.firstByte` expires.
                           type: boolean
                       type: object
                     routes:
-                      description: Rules that match requests, modify them and choose their sites.
+                      description: Rules that match requests, modify them and choose their sites. See the policy reference.
                       items:
                         properties:
                           backendRefs:
-                            description: Sites and Services to split requests among. Defaults to the listener's sites, in failover order. See the policy reference.
                             items:
                               properties:
                                 canary:
@@ -2450,7 +2436,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           filters:
-                            description: Filters that modify or redirect requests, or modify responses. See the policy reference.
                             items:
                               properties:
                                 cors:
@@ -2779,7 +2764,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           matches:
-                            description: Match conditions. Defaults to all requests. See the policy reference.
                             items:
                               properties:
                                 grpcMethod:
@@ -2881,12 +2865,10 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           name:
-                            description: Name of the route in logs, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           onSiteDown:
-                            description: How to handle requests for a site with no healthy backend. Defaults to Fail, or UseOthers if `splitBy` is set.
                             enum:
                             - Fail
                             - UseOthers
@@ -2894,7 +2876,6 @@ spec:
                             nullable: true
                             type: string
                           retry:
-                            description: Retry policy for this route. Fields as in spec.http.retries.
                             nullable: true
                             properties:
                               attempts:
@@ -2952,7 +2933,6 @@ spec:
                                 x-kubernetes-list-type: atomic
                             type: object
                           sessionPersistence:
-                            description: Keeps each client on one backend, by means of a cookie or header that the sidecar sets. See the policy reference.
                             nullable: true
                             properties:
                               absoluteTimeout:
@@ -2981,7 +2961,6 @@ spec:
                                 type: string
                             type: object
                           splitBy:
-                            description: 'Makes the split sticky: requests with the same authenticated user, header value or cookie value go to the same site. See the policy reference.'
                             nullable: true
                             properties:
                               cookie:
@@ -3005,7 +2984,6 @@ spec:
                             - message: exactly one of user, header and cookie is required
                               rule: 'has(self.user) ? !has(self.header) && !has(self.cookie) : has(self.header) != has(self.cookie)'
                           timeouts:
-                            description: Timeouts for this route, overriding the listener's. See the policy reference.
                             properties:
                               backendRequest:
                                 maxLength: 32
@@ -3069,16 +3047,13 @@ spec:
                       - port
                       type: object
                     sidekick:
-                      description: Built-in endpoints compatible with MinIO's sidekick load balancer.
+                      description: Built-in endpoints compatible with MinIO's sidekick load balancer. See the policy reference.
                       properties:
                         certificates:
-                          description: 'GET `/v1/certificates` returns the listener''s self-signed certificate in PEM, or 404 if it has none. Default: false.'
                           type: boolean
                         health:
-                          description: 'GET `/v1/health` returns 200 if any site has a healthy backend, and 502 otherwise. Default: false.'
                           type: boolean
                         metrics:
-                          description: 'GET `/.prometheus/metrics` returns requests, errors and bytes per backend, with the metric names of MinIO''s sidekick. Default: false.'
                           type: boolean
                       type: object
                     sites:
@@ -3379,30 +3354,25 @@ spec:
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                       type: string
                     timeouts:
-                      description: Request timeouts.
+                      description: Request timeouts. See the policy reference.
                       properties:
                         connect:
-                          description: 'Timeout for connecting to a backend, including TLS. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         firstByte:
-                          description: Time to wait for the response to a GET or HEAD before it may be retried on another backend.
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: 'Fails a request that makes no progress in either direction for this long. Default: 5m.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         keepAlive:
-                          description: 'How long an idle backend connection is kept open. Default: 3s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         total:
-                          description: Timeout for the entire request, including retries and bodies. Defaults to no timeout.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -3495,10 +3465,11 @@ spec:
                           - TLSv1.3
                           type: string
                         selfSigned:
-                          description: Uses a self-signed certificate that each sidecar generates at startup. See the policy reference.
+                          description: Uses a self-signed certificate that each sidecar generates at startup.
                           nullable: true
                           properties:
                             hosts:
+                              description: Host names and IP addresses to include in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3516,11 +3487,10 @@ spec:
                       - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context.
+                      description: Traces each request using W3C Trace Context. See the policy reference.
                       nullable: true
                       properties:
                         export:
-                          description: Sends a span for each sampled request to an OpenTelemetry collector. See the policy reference.
                           nullable: true
                           properties:
                             headersSecret:
@@ -3625,7 +3595,6 @@ spec:
                           - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
-                          description: 'Samples one in this many new traces, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
@@ -3786,11 +3755,10 @@ spec:
                     - Restart
                     type: string
                   proxy:
-                    description: Forward proxy for the sidecar's requests to STS, cache stores and token issuers.
+                    description: Forward proxy for the sidecar's requests to STS, cache stores and token issuers. See the policy reference.
                     nullable: true
                     properties:
                       noProxy:
-                        description: 'Hosts that bypass the proxy: domains and IP addresses, each with an optional port, and CIDR ranges.'
                         items:
                           maxLength: 260
                           minLength: 1
@@ -3800,13 +3768,11 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       url:
-                        description: URL of a proxy that needs no credentials, such as `http://proxy.example.com:3128`.
                         maxLength: 2048
                         nullable: true
                         pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                         type: string
                       urlSecret:
-                        description: Secret with the URL of a proxy that needs credentials, such as `http://USER:PASSWORD@proxy.example.com:3128`.
                         nullable: true
                         properties:
                           key:
@@ -3910,11 +3876,10 @@ spec:
                     - message: 'requests.ephemeral-storage must not be more than limits.ephemeral-storage: raise the limit or lower the request'
                       rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage) || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage))) <= 0'
                   rollout:
-                    description: Rolls out a new image, from the policy or the operator, to a fraction of new pods first.
+                    description: Rolls out a new image, from the policy or the operator, to a fraction of new pods first. See the policy reference.
                     nullable: true
                     properties:
                       approvedImage:
-                        description: Promotes this image to all new pods immediately, even after a halted rollout.
                         maxLength: 512
                         minLength: 1
                         nullable: true
@@ -3922,20 +3887,17 @@ spec:
                         type: string
                       canary:
                         default: 10%
-                        description: Percentage of new pods that get the new image first.
                         maxLength: 4
                         pattern: ^([1-9][0-9]?|100)%$
                         type: string
                       proceed:
                         default: Automatic
-                        description: Automatic promotes the image to all new pods once `window` has elapsed.
                         enum:
                         - Automatic
                         - Manual
                         type: string
                       window:
                         default: 10m
-                        description: How long the first canary pod must run before all new pods get the image.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
@@ -3973,23 +3935,20 @@ spec:
                     type: object
                   volumeMounts:
                     default: []
-                    description: Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache.
+                    description: Pod volumes to mount in the sidecar, for Unix sockets shared with the application or for a cache. See the policy reference.
                     items:
                       properties:
                         mountPath:
-                          description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
                           pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
                           type: string
                         name:
-                          description: Name of the volume in the pod.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
-                          description: 'Mounts the volume read-only. Default: false.'
                           type: boolean
                       required:
                       - mountPath
@@ -4032,17 +3991,15 @@ spec:
                     minimum: 1.0
                     type: integer
                   snapshot:
-                    description: Writes snapshots, so that data survives even if all sidecars stop.
+                    description: Writes snapshots, so that data survives even if all sidecars stop. See the policy reference.
                     nullable: true
                     properties:
                       interval:
                         default: 5m
-                        description: Interval between snapshots.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       mountPath:
-                        description: Directory under one of `injection.volumeMounts`, with space for twice the data.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -4072,6 +4029,15 @@ spec:
                           not: {}
                 - anyOf:
                   - properties:
+                      default:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        default:
+                          not: {}
+                - anyOf:
+                  - properties:
                       mode:
                         enum:
                         - 'any but empty: set or remove this key'
@@ -4079,7 +4045,7 @@ spec:
                       properties:
                         mode:
                           not: {}
-                description: Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only new pods join or leave the mesh, but `allow` applies immediately.
+                description: Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only new pods join or leave the mesh, but its mode and rules apply immediately.
                 nullable: true
                 properties:
                   allow:
@@ -4095,45 +4061,180 @@ spec:
                             properties:
                               ports:
                                 not: {}
+                      - anyOf:
+                        - properties:
+                            requests:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              requests:
+                                not: {}
                       properties:
                         from:
                           description: The callers.
                           items:
                             maxLength: 317
-                            pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                            pattern: ^(\*/\*|(\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        networks:
+                          description: Callers by their source address.
+                          items:
+                            maxLength: 43
+                            pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
                             type: string
                           maxItems: 64
                           type: array
                           x-kubernetes-list-type: atomic
                         ports:
-                          description: Container ports that the callers may reach. Defaults to all ports.
+                          description: Container ports that the callers may reach, by number or name. Defaults to all ports.
                           items:
+                            anyOf:
+                            - {}
+                            - {}
+                            maxLength: 15
                             maximum: 65535.0
                             minimum: 1.0
-                            type: integer
+                            pattern: ^[-a-z0-9]*[a-z][-a-z0-9]*$
+                            x-kubernetes-int-or-string: true
                           maxItems: 64
                           nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
+                        requests:
+                          description: The HTTP requests and gRPC calls that the callers may send. Defaults to any traffic.
+                          items:
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  grpcMethod:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    grpcMethod:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  method:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    method:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  path:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    path:
+                                      not: {}
+                            properties:
+                              grpcMethod:
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      method:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        method:
+                                          not: {}
+                                description: gRPC service and method to match. See the policy reference.
+                                nullable: true
+                                properties:
+                                  method:
+                                    maxLength: 256
+                                    nullable: true
+                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    type: string
+                                  service:
+                                    maxLength: 256
+                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    type: string
+                                required:
+                                - service
+                                type: object
+                              method:
+                                description: Method to match, in uppercase. Defaults to any method.
+                                enum:
+                                - GET
+                                - HEAD
+                                - POST
+                                - PUT
+                                - DELETE
+                                - CONNECT
+                                - OPTIONS
+                                - TRACE
+                                - PATCH
+                                - null
+                                nullable: true
+                                type: string
+                              path:
+                                description: Path to match, without the query. Defaults to any path. Fields as in spec.http.authentication.public.path.
+                                nullable: true
+                                properties:
+                                  type:
+                                    enum:
+                                    - Exact
+                                    - PathPrefix
+                                    - RegularExpression
+                                    type: string
+                                  value:
+                                    maxLength: 128
+                                    minLength: 1
+                                    type: string
+                                type: object
+                                x-kubernetes-validations:
+                                - message: value must be a path that begins with /
+                                  rule: (has(self.type) && self.type == 'RegularExpression') || !has(self.value) || self.value.startsWith('/')
+                                - message: value must be a regular expression in RE2 syntax
+                                  rule: '!has(self.type) || self.type != ''RegularExpression'' || !has(self.value) || (''''.matches(self.value) ? true : true)'
+                            type: object
+                            x-kubernetes-validations:
+                            - message: a method, a grpcMethod or a path is required, and a path needs a value
+                              rule: 'has(self.path) ? has(self.path.value) : has(self.method) || has(self.grpcMethod)'
+                          maxItems: 32
+                          minItems: 1
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
                         to:
-                          description: Names of the ServiceAccounts in this namespace whose pods are called, or `*` for all of them.
+                          description: Names of the ServiceAccounts whose pods are called, or `*` for all of them.
                           items:
                             maxLength: 253
                             minLength: 1
-                            pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
                           minItems: 1
                           type: array
                           x-kubernetes-list-type: atomic
                       required:
-                      - from
                       - to
                       type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .from
+                        message: 'from or networks is required: write from: [] to admit nobody'
+                        rule: has(self.from) || has(self.networks)
                     maxItems: 128
                     nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
+                  default:
+                    description: Whether a ServiceAccount that no rule names in `to` admits every identity, or none. Defaults to `Allow`.
+                    enum:
+                    - Allow
+                    - Deny
+                    nullable: true
+                    type: string
                   exclude:
                     description: Services that are called directly and in plaintext, as `NAME` or `NAMESPACE/NAME`.
                     items:
@@ -4152,7 +4253,7 @@ spec:
                     nullable: true
                     type: string
                   namespaces:
-                    description: Other namespaces whose Services are captured too.
+                    description: Other namespaces whose Services Strict mode never calls in plaintext, and the hosts file captures.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -4162,7 +4263,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   open:
-                    description: Ports that accept every caller, even in plaintext, such as those for an ingress controller or Prometheus.
+                    description: Ports that accept every caller, even in plaintext, such as those for an ingress controller or Prometheus. See the policy reference.
                     items:
                       allOf:
                       - anyOf:
@@ -4176,7 +4277,6 @@ spec:
                                 not: {}
                       properties:
                         ports:
-                          description: Container ports to open.
                           items:
                             maximum: 65535.0
                             minimum: 1.0
@@ -4186,11 +4286,10 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         to:
-                          description: Names of the ServiceAccounts in this namespace whose pods open the ports. Defaults to all accounts.
                           items:
                             maxLength: 253
                             minLength: 1
-                            pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
                           nullable: true
@@ -4202,6 +4301,24 @@ spec:
                     maxItems: 128
                     type: array
                     x-kubernetes-list-type: atomic
+                  skipNetworks:
+                    description: Networks that the application calls without the sidecar.
+                    items:
+                      maxLength: 43
+                      pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                      type: string
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
+                  skipPorts:
+                    description: TCP ports that bypass the sidecar in both directions, with no encryption and no access rules.
+                    items:
+                      maximum: 65535.0
+                      minimum: 1.0
+                      type: integer
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
                 type: object
               namespaceSelector:
                 default: {}
@@ -4284,20 +4401,17 @@ spec:
                             not: {}
                   properties:
                     accessLog:
-                      description: Logs one line to standard output when a connection ends.
+                      description: Logs one line to standard output when a connection ends. See the policy reference.
                       nullable: true
                       properties:
                         errorsOnly:
-                          description: Logs only connections and sessions that ended abnormally.
                           type: boolean
                         format:
-                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
-                          description: 'Logs one in this many connections or sessions, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
@@ -4308,21 +4422,18 @@ spec:
                       pattern: ^((22[0-3]|2[01][0-9]|1[0-9]{2}|[1-9][0-9]?)(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}|0\.0\.0\.0|::|::1|unix:/[-A-Za-z0-9._/@%+=]*[-A-Za-z0-9._@%+=])$
                       type: string
                     backendLimits:
-                      description: Concurrency limits per backend, for this sidecar.
+                      description: Concurrency limits per backend, for this sidecar. See the policy reference.
                       properties:
                         maxConnections:
-                          description: Maximum connections per backend. Defaults to unlimited.
                           maximum: 1000000.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         maxQueued:
-                          description: 'Maximum queued clients. Default: 1024.'
                           maximum: 65536.0
                           minimum: 0.0
                           type: integer
                         queueTimeout:
-                          description: 'Time in the queue after which a client is disconnected. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -4444,11 +4555,10 @@ spec:
                       - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                         rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                     backends:
-                      description: Backend sources, balanced as one set. Defaults to the captured Service or host, if any.
+                      description: Backend sources, balanced as one set. Defaults to the captured Service or host, if any. See the policy reference.
                       items:
                         properties:
                           addresses:
-                            description: Static addresses, `ip:port`, with ranges such as `10.9.0.{1...4}:9000`.
                             items:
                               maxLength: 80
                               not:
@@ -4474,7 +4584,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           dns:
-                            description: The addresses of a DNS name, re-resolved when its TTL expires. See the policy reference.
                             nullable: true
                             properties:
                               groupBy:
@@ -4507,7 +4616,6 @@ spec:
                             - message: 'port is required for address records, and must be left out with record: Srv'
                               rule: has(self.port) != (has(self.record) && self.record == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service. Fields as in spec.http.service.
                             nullable: true
                             properties:
                               name:
@@ -4536,7 +4644,6 @@ spec:
                             - port
                             type: object
                           weight:
-                            description: 'Weight of each backend from this source, relative to the other backends of the site. Default: 1.'
                             maximum: 1000.0
                             minimum: 0.0
                             type: integer
@@ -4572,18 +4679,15 @@ spec:
                             properties:
                               tls:
                                 not: {}
-                      description: Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is set.
+                      description: Active health checks for each backend. Defaults to a TCP connect every 5s, over TLS if backendTls is set. See the policy reference.
                       properties:
                         enabled:
-                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
-                          description: 'Number of consecutive successful checks that mark a backend up. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
                         http:
-                          description: Sends an HTTP GET, often to another port. See the policy reference.
                           nullable: true
                           properties:
                             expectedStatuses:
@@ -4618,17 +4722,14 @@ spec:
                           - path
                           type: object
                         interval:
-                          description: 'Interval between checks of a backend. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         jitterPercent:
-                          description: 'Random jitter as a percentage of the interval, to spread out checks from many sidecars. Default: 10.'
                           maximum: 100.0
                           minimum: 0.0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server. See the policy reference.
                           nullable: true
                           properties:
                             user:
@@ -4638,16 +4739,13 @@ spec:
                               type: string
                           type: object
                         panic:
-                          description: 'Panic mode: if no healthy backend is left, uses backends that fail checks but accept connections. Default: true.'
                           type: boolean
                         port:
-                          description: Port to send checks to. Defaults to the backend's port.
                           maximum: 65535.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         postgres:
-                          description: Checks that a PostgreSQL server accepts sessions, and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             database:
@@ -4686,7 +4784,6 @@ spec:
                               type: string
                           type: object
                         redis:
-                          description: Checks that a Redis server responds, and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             passwordSecret:
@@ -4723,12 +4820,10 @@ spec:
                           - message: user needs passwordSecret
                             rule: '!has(self.user) || has(self.passwordSecret)'
                         timeout:
-                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         tls:
-                          description: TLS settings for the check, overriding backendTls. Fields as in spec.tcp.backendTls.
                           nullable: true
                           properties:
                             caSecret:
@@ -4798,7 +4893,6 @@ spec:
                           - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                             rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                         udp:
-                          description: Sends a datagram and waits for a reply. See the policy reference.
                           nullable: true
                           properties:
                             expect:
@@ -4828,7 +4922,6 @@ spec:
                           - message: 'expect and expectHex cannot both be set: remove one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
-                          description: 'Number of consecutive failed checks that mark a backend down. Default: 1.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -4859,20 +4952,17 @@ spec:
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     keepAlive:
-                      description: 'TCP keepalive: detects dead peers on idle connections.'
+                      description: 'TCP keepalive: detects dead peers on idle connections. See the policy reference.'
                       properties:
                         after:
-                          description: 'Idle time before the first probe. Default: 30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         interval:
-                          description: 'Interval between unanswered probes. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         probes:
-                          description: 'Number of unanswered probes that close the connection. Default: 3.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer
@@ -4932,13 +5022,11 @@ spec:
                       nullable: true
                       type: string
                     proxyProtocol:
-                      description: PROXY protocol settings.
+                      description: PROXY protocol settings. See the policy reference.
                       properties:
                         accept:
-                          description: 'Requires a PROXY protocol v1 or v2 header and closes connections without one. Default: false.'
                           type: boolean
                         send:
-                          description: PROXY protocol version to send to backends, before any TLS handshake.
                           enum:
                           - V1
                           - V2
@@ -4947,16 +5035,14 @@ spec:
                           type: string
                       type: object
                     rebalance:
-                      description: When a backend joins or recovers, closes excess connections to other backends, longest idle first, so that clients reconnect.
+                      description: When a backend joins or recovers, closes excess connections to other backends, longest idle first, so that clients reconnect. See the policy reference.
                       nullable: true
                       properties:
                         connectionsPerSecond:
-                          description: 'Maximum connections that each sidecar closes per second. Default: 1.'
                           maximum: 1000.0
                           minimum: 1.0
                           type: integer
                         quiet:
-                          description: 'Minimum idle time before rebalancing closes a connection. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -4965,11 +5051,10 @@ spec:
                       - message: quiet must be longer than zero
                         rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
                     routes:
-                      description: Routes connections by TLS server name (SNI), without terminating TLS.
+                      description: Routes connections by TLS server name (SNI), without terminating TLS. See the policy reference.
                       items:
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set. Fields as in spec.tcp.backends.
                             items:
                               properties:
                                 addresses:
@@ -5070,7 +5155,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           name:
-                            description: Name of the route in logs and metrics.
                             maxLength: 63
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5079,7 +5163,6 @@ spec:
                             - message: '"all" is reserved for connections without a route: choose another name'
                               rule: self != 'all'
                           serverNames:
-                            description: Server names to match, such as `a.example.com`, or `*.example.com` for all subdomains.
                             items:
                               maxLength: 253
                               pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
@@ -5129,11 +5212,10 @@ spec:
                       - port
                       type: object
                     sites:
-                      description: Sites in failover order, instead of `backends`.
+                      description: Sites in failover order, instead of `backends`. See the policy reference.
                       items:
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set. Fields as in spec.tcp.backends.
                             items:
                               properties:
                                 addresses:
@@ -5234,7 +5316,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           name:
-                            description: Name of the site in logs and metrics.
                             maxLength: 63
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -5259,20 +5340,17 @@ spec:
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                       type: string
                     timeouts:
-                      description: Connection timeouts.
+                      description: Connection timeouts. See the policy reference.
                       properties:
                         connect:
-                          description: 'Timeout for connecting to a backend, including TLS. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: 'Closes a connection with no traffic in either direction for this long. Default: 1h.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         user:
-                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long because the peer is dead or not reading.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$

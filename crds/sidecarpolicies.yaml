@@ -532,7 +532,7 @@ spec:
                       nullable: true
                       properties:
                         allow:
-                          description: Authorization rules. Defaults to all authenticated clients.
+                          description: Authorization rules. Defaults to all authenticated clients. See the policy reference.
                           items:
                             allOf:
                             - anyOf:
@@ -555,7 +555,6 @@ spec:
                                       not: {}
                             properties:
                               claims:
-                                description: Claims that must all match. See the policy reference.
                                 items:
                                   properties:
                                     claim:
@@ -580,7 +579,6 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               names:
-                                description: 'Client names to allow: API key or Basic user names, token subjects (`sub`), or certificate common names, DNS names, URIs and email addresses. Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
@@ -598,17 +596,15 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         apiKeys:
-                          description: Authenticates clients by an API key in a header.
+                          description: Authenticates clients by an API key in a header. See the policy reference.
                           nullable: true
                           properties:
                             header:
-                              description: 'Header that carries the API key. Default: X-Api-Key.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             secret:
-                              description: 'Secret with one client per line: a name, a space, and an API key of at least 16 characters.'
                               properties:
                                 key:
                                   maxLength: 253
@@ -653,11 +649,10 @@ spec:
                           description: 'Authenticates clients by a certificate verified against the listener''s `tls.clientCa`, or by their identity if the listener sets `tls.identity`. Default: false.'
                           type: boolean
                         external:
-                          description: Sends requests that no other method authenticated to an external service.
+                          description: Sends requests that no other method authenticated to an external service. See the policy reference.
                           nullable: true
                           properties:
                             responseHeaders:
-                              description: Response headers to copy from the service to the backend request.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -667,12 +662,10 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             timeout:
-                              description: 'Timeout for the service''s response, at most 1m. Default: 5s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
@@ -742,7 +735,6 @@ spec:
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                                 rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                             url:
-                              description: URL of the service.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
@@ -941,11 +933,10 @@ spec:
                           - message: leeway must be at most 10m
                             rule: 'duration((has(self.leeway) ? self.leeway : ''30s'')) <= duration(''10m'')'
                         oidc:
-                          description: Authenticates users by OpenID Connect browser login.
+                          description: Authenticates users by OpenID Connect browser login. See the policy reference.
                           nullable: true
                           properties:
                             apiRoutes:
-                              description: Path prefixes, such as `/api`, where even a page navigation gets 401 instead of a login.
                               items:
                                 maxLength: 256
                                 minLength: 1
@@ -955,7 +946,6 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             authorizationParameters:
-                              description: Additional parameters of the authorization request, such as `prompt` or `audience`. See the policy reference.
                               items:
                                 properties:
                                   name:
@@ -973,7 +963,6 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             bearerTokens:
-                              description: Accepts a JWT in Authorization in place of a session, with the same identity headers and `allow` rules. See the policy reference.
                               nullable: true
                               properties:
                                 audiences:
@@ -1004,7 +993,6 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             claimHeaders:
-                              description: Claims to forward to the backend as headers, in addition to X-Forwarded-User (the `sub` claim), -Email, -Groups and -Preferred-Username. Fields as in spec.http.authentication.jwt.claimHeaders.
                               items:
                                 properties:
                                   claim:
@@ -1024,7 +1012,6 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             clientSecret:
-                              description: Secret with the keys `client-id`, `client-secret` and `cookie-secret`.
                               properties:
                                 name:
                                   maxLength: 253
@@ -1035,19 +1022,16 @@ spec:
                               - name
                               type: object
                             cookieDomain:
-                              description: Domain whose hosts share the session, such as example.com. Defaults to the host where the user logged in.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                               type: string
                             emailClaim:
-                              description: Claim that holds the user's email address. Defaults to `email`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             endpoints:
-                              description: Overrides the discovered endpoints, for an issuer that browsers and pods reach at different addresses. See the policy reference.
                               properties:
                                 authorization:
                                   maxLength: 2048
@@ -1076,31 +1060,25 @@ spec:
                                   type: string
                               type: object
                             forwardAccessToken:
-                              description: Forwards the access token to the backend in X-Forwarded-Access-Token.
                               type: boolean
                             forwardIdToken:
-                              description: Forwards the ID token to the backend as a `Bearer` token in Authorization.
                               type: boolean
                             groupsClaim:
-                              description: Claim that holds the user's groups. Defaults to `groups`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             issuer:
-                              description: Issuer URL, exactly as the issuer reports it.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
                             pathPrefix:
-                              description: Path under which the listener serves the login endpoints. Defaults to `/oauth2`.
                               maxLength: 128
                               minLength: 2
                               nullable: true
                               pattern: ^(/[A-Za-z0-9._~-]+)+$
                               type: string
                             redirectHosts:
-                              description: Additional hosts allowed as redirect targets after login or sign-out.
                               items:
                                 maxLength: 253
                                 pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
@@ -1109,19 +1087,16 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             redirectUrl:
-                              description: URL that the issuer redirects to after login. Defaults to `/oauth2/callback` on the request's host.
                               maxLength: 2048
                               nullable: true
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
                             refresh:
-                              description: Interval at which the session and its claims are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             scopes:
-                              description: Scopes to request. Defaults to `[openid, email, profile]`.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -1131,12 +1106,10 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             sessionLifetime:
-                              description: 'Time after which a user must log in again, from 1m to 8760h. Default: 168h.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: TLS settings for an HTTPS issuer. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
@@ -1221,7 +1194,7 @@ spec:
                           - message: sessionLifetime and refresh must be 1m to 8760h
                             rule: 'duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) >= duration(''1m'') && duration((has(self.sessionLifetime) ? self.sessionLifetime : ''168h'')) <= duration(''8760h'') && (!has(self.refresh) || (duration(self.refresh) >= duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
                         public:
-                          description: Requests that match any entry skip authentication.
+                          description: Requests that match any entry skip authentication. See the policy reference.
                           items:
                             allOf:
                             - anyOf:
@@ -1244,7 +1217,6 @@ spec:
                                       not: {}
                             properties:
                               method:
-                                description: Method to match, in uppercase. Defaults to any method.
                                 enum:
                                 - GET
                                 - HEAD
@@ -1269,7 +1241,6 @@ spec:
                                       properties:
                                         value:
                                           not: {}
-                                description: Path to match, without the query. Defaults to any path. See the policy reference.
                                 nullable: true
                                 properties:
                                   type:
@@ -1420,14 +1391,13 @@ spec:
                           - Allow
                           type: string
                         local:
-                          description: The cache on local disk, whose files are not encrypted.
+                          description: The cache on local disk, whose files are not encrypted. See the policy reference.
                           nullable: true
                           properties:
                             capacity:
                               anyOf:
                               - {}
                               - {}
-                              description: 'Maximum disk space, at least 1Mi. Default: 1Gi.'
                               maxLength: 24
                               maximum: 999999999.0
                               minimum: 0.0
@@ -1435,7 +1405,6 @@ spec:
                               pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                               x-kubernetes-int-or-string: true
                             directory:
-                              description: Directory for the cache's files.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
@@ -1539,11 +1508,10 @@ spec:
                           description: Follows up to 10 redirects to the same backend.
                           type: boolean
                         grpc:
-                          description: Checks the gRPC health service (`grpc.health.v1`) instead of `path`.
+                          description: Checks the gRPC health service (`grpc.health.v1`) instead of `path`. See the policy reference.
                           nullable: true
                           properties:
                             service:
-                              description: Service to check, such as `shop.Orders`. Defaults to the whole server.
                               maxLength: 256
                               minLength: 1
                               nullable: true
@@ -1890,14 +1858,12 @@ spec:
                       items:
                         properties:
                           backendRefs:
-                            description: Sites and Services to split requests among. Defaults to the listener's sites, in failover order.
+                            description: Sites and Services to split requests among. Defaults to the listener's sites, in failover order. See the policy reference.
                             items:
                               properties:
                                 canary:
-                                  description: Pauses traffic to this site if it fails significantly more often than the route's other sites.
                                   type: boolean
                                 filters:
-                                  description: Filters for the requests that are assigned to this entry. Fields as in spec.http.routes.filters.
                                   items:
                                     properties:
                                       cors:
@@ -2204,24 +2170,20 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 name:
-                                  description: Name of the site, or of a Service if `port` is set.
                                   maxLength: 63
                                   minLength: 1
                                   type: string
                                 namespace:
-                                  description: Namespace of the Service. Defaults to the namespace of the listener's `service`, or else of the policy.
                                   maxLength: 63
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 port:
-                                  description: Port number of the Service (policies only).
                                   maximum: 65535.0
                                   minimum: 1.0
                                   nullable: true
                                   type: integer
                                 weight:
-                                  description: Share of requests relative to the route's other sites, regardless of how many backends each has. Defaults to `1`.
                                   maximum: 1000000.0
                                   minimum: 0.0
                                   type: integer
@@ -2233,11 +2195,10 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           filters:
-                            description: Filters that modify or redirect requests, or modify responses.
+                            description: Filters that modify or redirect requests, or modify responses. See the policy reference.
                             items:
                               properties:
                                 cors:
-                                  description: Allows cross-origin requests from browsers. See the policy reference.
                                   nullable: true
                                   properties:
                                     allowCredentials:
@@ -2283,7 +2244,6 @@ spec:
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
-                                  description: Modifies request headers. See the policy reference.
                                   nullable: true
                                   properties:
                                     add:
@@ -2344,7 +2304,6 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host'
                                     rule: '[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
-                                  description: Mirrors requests to another site. See the policy reference.
                                   nullable: true
                                   properties:
                                     backendRef:
@@ -2396,7 +2355,6 @@ spec:
                                   - message: 'fraction must not be more than 1: lower numerator, or raise denominator'
                                     rule: '!has(self.fraction) || self.fraction.numerator <= (has(self.fraction.denominator) ? self.fraction.denominator : 100)'
                                 requestRedirect:
-                                  description: Responds with a redirect. See the policy reference.
                                   nullable: true
                                   properties:
                                     hostname:
@@ -2452,7 +2410,6 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
-                                  description: Modifies response headers. Fields as in spec.http.routes.filters.requestHeaderModifier.
                                   nullable: true
                                   properties:
                                     add:
@@ -2513,7 +2470,6 @@ spec:
                                   - message: 'framing and hop-by-hop headers cannot be changed, nor can Host: use URLRewrite for Host'
                                     rule: '[has(self.set) ? self.set.map(h, h.name) : [], has(self.add) ? self.add.map(h, h.name) : [], has(self.remove) ? self.remove : []].all(names, names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
-                                  description: Type of the filter.
                                   enum:
                                   - RequestHeaderModifier
                                   - ResponseHeaderModifier
@@ -2523,7 +2479,6 @@ spec:
                                   - CORS
                                   type: string
                                 urlRewrite:
-                                  description: Rewrites the URL sent to the backend. See the policy reference.
                                   nullable: true
                                   properties:
                                     hostname:
@@ -2567,17 +2522,15 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           matches:
-                            description: Match conditions. Defaults to all requests.
+                            description: Match conditions. Defaults to all requests. See the policy reference.
                             items:
                               properties:
                                 grpcMethod:
-                                  description: Regular expression for the method name of a gRPC call, which is the last segment of its path.
                                   maxLength: 256
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 headers:
-                                  description: Headers to match. See the policy reference.
                                   items:
                                     properties:
                                       name:
@@ -2606,7 +2559,6 @@ spec:
                                   - name
                                   x-kubernetes-list-type: map
                                 method:
-                                  description: Method to match, in uppercase. Defaults to any method.
                                   enum:
                                   - GET
                                   - HEAD
@@ -2621,7 +2573,6 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
-                                  description: Path to match, without the query. Defaults to any path. Fields as in spec.http.authentication.public.path.
                                   properties:
                                     type:
                                       enum:
@@ -2640,7 +2591,6 @@ spec:
                                   - message: value must be a regular expression in RE2 syntax
                                     rule: '!has(self.type) || self.type != ''RegularExpression'' || !has(self.value) || (''''.matches(self.value) ? true : true)'
                                 queryParams:
-                                  description: Query parameters to match. Fields as in spec.http.routes.matches.headers.
                                   items:
                                     properties:
                                       name:
@@ -2745,17 +2695,15 @@ spec:
                                 x-kubernetes-list-type: atomic
                             type: object
                           sessionPersistence:
-                            description: Keeps each client on one backend, by means of a cookie or header that the sidecar sets.
+                            description: Keeps each client on one backend, by means of a cookie or header that the sidecar sets. See the policy reference.
                             nullable: true
                             properties:
                               absoluteTimeout:
-                                description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               cookieConfig:
-                                description: Settings of the cookie. See the policy reference.
                                 properties:
                                   lifetimeType:
                                     enum:
@@ -2764,39 +2712,34 @@ spec:
                                     type: string
                                 type: object
                               sessionName:
-                                description: Name of the cookie or header. Defaults to a name that is unique to the route.
                                 maxLength: 128
                                 minLength: 1
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               type:
-                                description: Whether the sidecar sets a cookie, or a response header that the client must send back. Defaults to `Cookie`.
                                 enum:
                                 - Cookie
                                 - Header
                                 type: string
                             type: object
                           splitBy:
-                            description: 'Makes the split sticky: requests with the same authenticated user, header value or cookie value go to the same site.'
+                            description: 'Makes the split sticky: requests with the same authenticated user, header value or cookie value go to the same site. See the policy reference.'
                             nullable: true
                             properties:
                               cookie:
-                                description: Name of a cookie that the application sets.
                                 maxLength: 128
                                 minLength: 1
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               header:
-                                description: Name of a header, such as `X-User`.
                                 maxLength: 128
                                 minLength: 1
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               user:
-                                description: If `true`, requests with the same authenticated client name go to the same site.
                                 enum:
                                 - true
                                 type: boolean
@@ -2805,16 +2748,14 @@ spec:
                             - message: exactly one of user, header and cookie is required
                               rule: 'has(self.user) ? !has(self.header) && !has(self.cookie) : has(self.header) != has(self.cookie)'
                           timeouts:
-                            description: Timeouts for this route, overriding the listener's.
+                            description: Timeouts for this route, overriding the listener's. See the policy reference.
                             properties:
                               backendRequest:
-                                description: Per-try timeout, until the end of the response.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               request:
-                                description: Timeout for the entire request, including retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -2897,11 +2838,10 @@ spec:
                                   not: {}
                         properties:
                           awsSigv4:
-                            description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none.
+                            description: Signs requests to the backends with AWS Signature Version 4, using this site's credentials, so that the application needs none. See the policy reference.
                             nullable: true
                             properties:
                               clientEndpoints:
-                                description: Host names that S3 clients use as their endpoint.
                                 items:
                                   maxLength: 259
                                   minLength: 1
@@ -2911,7 +2851,6 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: set
                               credentialsSecret:
-                                description: Secret with the signing credentials in the keys `accessKey` and `secretKey`. Defaults to the policy's `awsCredentials` or the pod's cloud identity.
                                 nullable: true
                                 properties:
                                   name:
@@ -2923,19 +2862,16 @@ spec:
                                 - name
                                 type: object
                               region:
-                                description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               service:
-                                description: 'Signing name of the AWS service, such as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               unsignedPayload:
-                                description: Leaves S3 request bodies unsigned on plaintext connections too; over TLS they are never signed.
                                 type: boolean
                             required:
                             - region
@@ -3252,17 +3188,15 @@ spec:
                           - name
                           type: object
                         clientCa:
-                          description: Requests client certificates (mutual TLS).
+                          description: Requests client certificates (mutual TLS). See the policy reference.
                           nullable: true
                           properties:
                             mode:
-                              description: 'Required rejects clients without a certificate; Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
-                              description: Secret with the CA certificates used to verify clients.
                               properties:
                                 key:
                                   maxLength: 253
@@ -3281,11 +3215,10 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: Uses the sidecar's operator-issued identity as the certificate.
+                          description: Uses the sidecar's operator-issued identity as the certificate. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -3303,11 +3236,10 @@ spec:
                           - TLSv1.3
                           type: string
                         selfSigned:
-                          description: Uses a self-signed certificate that each sidecar generates at startup.
+                          description: Uses a self-signed certificate that each sidecar generates at startup. See the policy reference.
                           nullable: true
                           properties:
                             hosts:
-                              description: Host names and IP addresses to include in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3329,11 +3261,10 @@ spec:
                       nullable: true
                       properties:
                         export:
-                          description: Sends a span for each sampled request to an OpenTelemetry collector.
+                          description: Sends a span for each sampled request to an OpenTelemetry collector. See the policy reference.
                           nullable: true
                           properties:
                             headersSecret:
-                              description: 'Secret with headers for the collector, such as an API key, one `Name: value` per line.'
                               nullable: true
                               properties:
                                 key:
@@ -3350,12 +3281,10 @@ spec:
                               - name
                               type: object
                             serviceName:
-                              description: 'Value of `service.name` in spans. Default: sidecar.'
                               maxLength: 255
                               minLength: 1
                               type: string
                             tls:
-                              description: TLS settings for an HTTPS URL. Defaults to the system trust store (the Mozilla root CAs in the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
@@ -3425,7 +3354,6 @@ spec:
                               - message: 'identity cannot be used with caSecret, clientCertificateSecret or insecureSkipVerify: remove them'
                                 rule: '!has(self.identity) || !(has(self.caSecret) || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify) ? self.insecureSkipVerify : false))'
                             url:
-                              description: URL of the collector's traces endpoint, such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
@@ -3885,6 +3813,15 @@ spec:
                           not: {}
                 - anyOf:
                   - properties:
+                      default:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        default:
+                          not: {}
+                - anyOf:
+                  - properties:
                       mode:
                         enum:
                         - 'any but empty: set or remove this key'
@@ -3892,7 +3829,7 @@ spec:
                       properties:
                         mode:
                           not: {}
-                description: Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only new pods join or leave the mesh, but `allow` applies immediately.
+                description: Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they capture. Only new pods join or leave the mesh, but its mode and rules apply immediately.
                 nullable: true
                 properties:
                   allow:
@@ -3908,28 +3845,153 @@ spec:
                             properties:
                               ports:
                                 not: {}
+                      - anyOf:
+                        - properties:
+                            requests:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              requests:
+                                not: {}
                       properties:
                         from:
                           description: The callers.
                           items:
                             maxLength: 317
-                            pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                            pattern: ^(\*/\*|(\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        networks:
+                          description: Callers by their source address.
+                          items:
+                            maxLength: 43
+                            pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
                             type: string
                           maxItems: 64
                           type: array
                           x-kubernetes-list-type: atomic
                         ports:
-                          description: Container ports that the callers may reach. Defaults to all ports.
+                          description: Container ports that the callers may reach, by number or name. Defaults to all ports.
                           items:
+                            anyOf:
+                            - {}
+                            - {}
+                            maxLength: 15
                             maximum: 65535.0
                             minimum: 1.0
-                            type: integer
+                            pattern: ^[-a-z0-9]*[a-z][-a-z0-9]*$
+                            x-kubernetes-int-or-string: true
                           maxItems: 64
                           nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
+                        requests:
+                          description: The HTTP requests and gRPC calls that the callers may send. Defaults to any traffic.
+                          items:
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  grpcMethod:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    grpcMethod:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  method:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    method:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  path:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    path:
+                                      not: {}
+                            properties:
+                              grpcMethod:
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      method:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        method:
+                                          not: {}
+                                description: gRPC service and method to match. See the policy reference.
+                                nullable: true
+                                properties:
+                                  method:
+                                    maxLength: 256
+                                    nullable: true
+                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    type: string
+                                  service:
+                                    maxLength: 256
+                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    type: string
+                                required:
+                                - service
+                                type: object
+                              method:
+                                description: Method to match, in uppercase. Defaults to any method.
+                                enum:
+                                - GET
+                                - HEAD
+                                - POST
+                                - PUT
+                                - DELETE
+                                - CONNECT
+                                - OPTIONS
+                                - TRACE
+                                - PATCH
+                                - null
+                                nullable: true
+                                type: string
+                              path:
+                                description: Path to match, without the query. Defaults to any path. Fields as in spec.http.authentication.public.path.
+                                nullable: true
+                                properties:
+                                  type:
+                                    enum:
+                                    - Exact
+                                    - PathPrefix
+                                    - RegularExpression
+                                    type: string
+                                  value:
+                                    maxLength: 128
+                                    minLength: 1
+                                    type: string
+                                type: object
+                                x-kubernetes-validations:
+                                - message: value must be a path that begins with /
+                                  rule: (has(self.type) && self.type == 'RegularExpression') || !has(self.value) || self.value.startsWith('/')
+                                - message: value must be a regular expression in RE2 syntax
+                                  rule: '!has(self.type) || self.type != ''RegularExpression'' || !has(self.value) || (''''.matches(self.value) ? true : true)'
+                            type: object
+                            x-kubernetes-validations:
+                            - message: a method, a grpcMethod or a path is required, and a path needs a value
+                              rule: 'has(self.path) ? has(self.path.value) : has(self.method) || has(self.grpcMethod)'
+                          maxItems: 32
+                          minItems: 1
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
                         to:
-                          description: Names of the ServiceAccounts in this namespace whose pods are called, or `*` for all of them.
+                          description: Names of the ServiceAccounts whose pods are called, or `*` for all of them.
                           items:
                             maxLength: 253
                             minLength: 1
@@ -3940,13 +4002,23 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                       required:
-                      - from
                       - to
                       type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .from
+                        message: 'from or networks is required: write from: [] to admit nobody'
+                        rule: has(self.from) || has(self.networks)
                     maxItems: 128
                     nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
+                  default:
+                    description: Whether a ServiceAccount that no rule names in `to` admits every identity, or none. Defaults to `Allow`.
+                    enum:
+                    - Allow
+                    - Deny
+                    nullable: true
+                    type: string
                   exclude:
                     description: Services that are called directly and in plaintext, as `NAME` or `NAMESPACE/NAME`.
                     items:
@@ -3965,7 +4037,7 @@ spec:
                     nullable: true
                     type: string
                   namespaces:
-                    description: Other namespaces whose Services are captured too.
+                    description: Other namespaces whose Services Strict mode never calls in plaintext, and the hosts file captures.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -4015,6 +4087,24 @@ spec:
                     maxItems: 128
                     type: array
                     x-kubernetes-list-type: atomic
+                  skipNetworks:
+                    description: Networks that the application calls without the sidecar.
+                    items:
+                      maxLength: 43
+                      pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                      type: string
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
+                  skipPorts:
+                    description: TCP ports that bypass the sidecar in both directions, with no encryption and no access rules.
+                    items:
+                      maximum: 65535.0
+                      minimum: 1.0
+                      type: integer
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
                 type: object
               podSelector:
                 default: {}
@@ -4181,11 +4271,10 @@ spec:
                                 properties:
                                   accounts:
                                     not: {}
-                          description: Mutual TLS with operator-issued identities.
+                          description: Mutual TLS with operator-issued identities. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts that backends may run as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to all accounts in the Services'' namespaces.'
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -4263,33 +4352,28 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           dns:
-                            description: The addresses of a DNS name, re-resolved when its TTL expires.
+                            description: The addresses of a DNS name, re-resolved when its TTL expires. See the policy reference.
                             nullable: true
                             properties:
                               groupBy:
-                                description: How addresses are grouped into backends. Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
                                 type: string
                               host:
-                                description: DNS name to resolve.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
                               port:
-                                description: Port to use with each address.
                                 maximum: 65535.0
                                 minimum: 1.0
                                 type: integer
                               record:
-                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
                                 type: string
                               refresh:
-                                description: Maximum time between lookups, regardless of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -4376,11 +4460,10 @@ spec:
                           minimum: 1.0
                           type: integer
                         http:
-                          description: Sends an HTTP GET, often to another port.
+                          description: Sends an HTTP GET, often to another port. See the policy reference.
                           nullable: true
                           properties:
                             expectedStatuses:
-                              description: 'Status codes that count as healthy, each a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - {}
@@ -4398,14 +4481,12 @@ spec:
                               - message: a range must be ascending, with the smaller code first, as in 200-299
                                 rule: self.all(entry, [entry].all(range, string(range).size() < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                             host:
-                              description: Host header. Defaults to the backend's address.
                               maxLength: 259
                               minLength: 1
                               nullable: true
                               pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
                               type: string
                             path:
-                              description: Path to request.
                               maxLength: 1024
                               minLength: 1
                               pattern: ^/[!-~]*$
@@ -4424,10 +4505,11 @@ spec:
                           minimum: 0.0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server. See the policy reference.
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$

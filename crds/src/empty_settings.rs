@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 /// The settings that allow more when they are unset, by the path of their object. Paths pass through lists.
-pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 21] = [
+pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 23] = [
     ("spec", &["capture", "mesh"]),
     ("spec.awsCredentials", &["sessionPolicy"]),
     ("spec.defaults.http", &["maxBodySize", "rateLimits"]),
@@ -19,8 +19,10 @@ pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 21] = [
     ("spec.http.sites.tls", &["caSecret", "identity"]),
     ("spec.http.sites.tls.identity", &["accounts"]),
     ("spec.http.tls", &["clientCa", "identity"]),
-    ("spec.mesh", &["allow", "mode"]),
-    ("spec.mesh.allow", &["ports"]),
+    ("spec.mesh", &["allow", "default", "mode"]),
+    ("spec.mesh.allow", &["ports", "requests"]),
+    ("spec.mesh.allow.requests", &["grpcMethod", "method", "path"]),
+    ("spec.mesh.allow.requests.grpcMethod", &["method"]),
     ("spec.mesh.open", &["to"]),
     ("spec.tcp", &["backendTls", "tls"]),
     ("spec.tcp.backendTls", &["caSecret", "identity"]),

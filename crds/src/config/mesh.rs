@@ -92,6 +92,10 @@ impl Mesh {
 }
 
 impl MeshService {
+    pub fn port(&self, number: u16) -> Option<&MeshPort> {
+        self.ports.iter().find(|port| port.port == number)
+    }
+
     /// Returns `NAMESPACE/NAME`.
     pub fn qualified_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)

@@ -8,10 +8,20 @@ use std::collections::VecDeque;
 use serde_json::{Map, Value};
 
 /// Maximum size of a schema as JSON. With its names and the chart's labels, the CRD stays under 200 KB.
-const MAX_SCHEMA_SIZE: usize = 198_000;
+const MAX_SCHEMA_SIZE: usize = 195_800;
 
 /// Ends the description of an object whose fields have none.
 const REFERENCE_HINT: &str = " See the policy reference.";
+
+/// Objects that are described first, with their parents, because a mistake in them affects security.
+const HIGH_PRIORITY_PATHS: [&str; 6] = [
+    ".spec.http.authentication.jwt",
+    ".spec.http.sites",
+    ".spec.http.tls",
+    ".spec.mesh.allow.requests",
+    ".spec.tcp.backendTls",
+    ".spec.tcp.tls",
+];
 
 /// Objects that are described last, because Kubernetes documents them or users rarely look them up.
 const LOW_PRIORITY_PATHS: [&str; 7] = [
@@ -41,7 +51,10 @@ pub(super) fn shorten_descriptions(schema: &mut Value) {
     schema["description"] = (join_lines(&original) + REFERENCE_HINT).into();
     let mut available = MAX_SCHEMA_SIZE.saturating_sub(encoded_size(schema));
     let mut objects = distinct_objects(&original);
-    objects.sort_by_key(|object| LOW_PRIORITY_PATHS.iter().any(|path| object.path.starts_with(path)));
+    objects.sort_by_key(|object| {
+        let is_high = HIGH_PRIORITY_PATHS.iter().any(|path| path.starts_with(&object.path));
+        (!is_high, LOW_PRIORITY_PATHS.iter().any(|path| object.path.starts_with(path)))
+    });
     for object in &objects {
         let descriptions: Vec<(&String, Value)> =
             object.fields.keys().map(|name| (name, describe_field(object, name, &objects).into())).collect();

@@ -14,10 +14,15 @@ use self::{
     cluster_fields::cluster_policy_fields, defaults::strip_list_defaults, descriptions::shorten_descriptions,
     null_guards::reject_empty_security_settings,
 };
-use crate::{config::SidecarConfig, policy::SidecarPolicy, units::ADDRESS_PATTERN};
+use crate::{
+    config::SidecarConfig, policy::SidecarPolicy, settings::ACCOUNT_NAME_PATTERN, units::ADDRESS_PATTERN,
+};
 
 /// A cluster policy's name must fit in a label value (63 characters) together with the prefix `cluster_`.
 const MAX_CLUSTER_POLICY_NAME_LEN: usize = 55;
+
+/// The name of a ServiceAccount without a namespace, or `*`.
+const LOCAL_ACCOUNT_NAME_PATTERN: &str = r"^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$";
 
 /// JSON pointers to the schemas whose CEL rules are checked only by the operator. A policy can hold so many of
 /// these values that the rules would exceed the API server's cost budget.
@@ -58,6 +63,7 @@ pub fn policy_crd_with_defaults() -> Result<Value, serde_json::Error> {
         "rule": "self.metadata.name.size() <= 63",
         "message": "a policy name must be at most 63 characters",
     }]);
+    set_mesh_account_pattern(openapi_schema_mut(&mut crd), LOCAL_ACCOUNT_NAME_PATTERN);
     adapt_for_api_server(&mut crd);
     for pointer in OPERATOR_CHECKED_POINTERS {
         if let Some(items) = openapi_schema_mut(&mut crd).pointer_mut(pointer).map(|list| &mut list["items"])
@@ -92,11 +98,21 @@ pub fn offline_cluster_policy_crd() -> Result<Value, serde_json::Error> {
         fields[name] = field;
     }
     require_namespace_in_service_refs(schema);
+    set_mesh_account_pattern(schema, ACCOUNT_NAME_PATTERN);
     Ok(crd)
 }
 
 fn openapi_schema_mut(crd: &mut Value) -> &mut Value {
     &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+}
+
+/// Sets the pattern of `to` in the mesh's rules. In a namespaced policy, a rule for another namespace would
+/// protect nothing.
+fn set_mesh_account_pattern(schema: &mut Value, pattern: &str) {
+    let fields = &mut schema["properties"]["spec"]["properties"]["mesh"]["properties"];
+    for list in ["allow", "open"] {
+        fields[list]["items"]["properties"]["to"]["items"]["pattern"] = pattern.into();
+    }
 }
 
 fn remove_cel_rules(schema: &mut Value) {

@@ -100,6 +100,12 @@ pub struct PodRecord {
     pub is_excluded: bool,
 }
 
+impl PodRecord {
+    pub fn protocol(&self, port: u16) -> MeshProtocol {
+        self.protocols.iter().find(|(number, _)| *number == port).map(|(_, protocol)| *protocol).unwrap_or_default()
+    }
+}
+
 /// A Service that is in the sidecar's directory, or has a meshed pod.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -124,6 +130,8 @@ pub struct ClusterRecord {
     pub service_networks: Vec<IpNetwork>,
     /// The cluster IPs that are always called directly: those of the API server, DNS and excluded Services.
     pub direct: Vec<IpAddr>,
+    /// The Services in the sidecar's `exclude`, as `NAMESPACE/NAME`.
+    pub excluded: Vec<String>,
     /// The [`ServiceRecord::tunnel_ports`] of the sidecar's own namespace, with their cluster IPs.
     pub tunnel_addresses: Vec<SocketAddr>,
     /// Whether the operator has lost the API server, so that all answers may be out of date.

@@ -11,7 +11,7 @@ mod report;
 pub use listener_name::MeshListenerName;
 pub use pod::{
     ACCOUNT_ENV_VAR, MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, PORT_NAMES_ENV_VAR, SERVED_PORTS_ENV_VAR,
-    ServedPort,
+    STRICT_GENERATION_ENV_VAR, ServedPort,
 };
 pub use probe::{PROBES_ENV_VAR, RewrittenProbe};
 pub use report::{

@@ -15,6 +15,8 @@ pub const SERVED_PORTS_ENV_VAR: &str = "SIDECAR_MESH_PORTS";
 pub const PORT_NAMES_ENV_VAR: &str = "SIDECAR_PORT_NAMES";
 /// Holds the name of the pod's ServiceAccount, so that rules apply even before the sidecar has an identity.
 pub const ACCOUNT_ENV_VAR: &str = "SIDECAR_SERVICE_ACCOUNT";
+/// Holds the policy's generation if the pod was admitted in Strict mode. No older configuration may open the pod.
+pub const STRICT_GENERATION_ENV_VAR: &str = "SIDECAR_STRICT_GENERATION";
 /// Holds the pod's UID, by which callers notice that its IP address has been reused.
 pub const POD_UID_ENV_VAR: &str = "SIDECAR_POD_UID";
 

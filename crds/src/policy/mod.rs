@@ -222,7 +222,7 @@ pub struct SidecarPolicySpec {
 
     /// Captures every Service of the namespace, balances its calls, and encrypts them with mutual TLS between
     /// pods that have a sidecar. Listeners in `http` and `tcp` take precedence for the ports that they
-    /// capture. Only new pods join or leave the mesh, but `allow` applies immediately.
+    /// capture. Only new pods join or leave the mesh, but its mode and rules apply immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<MeshSpec>,
 

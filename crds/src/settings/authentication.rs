@@ -168,7 +168,7 @@ impl PublicRequest {
 
 /// Lowers the maximum length of a path in the schema. The API server estimates the cost of CEL rules from the
 /// longest allowed value, and the usual limit would exceed its budget.
-fn limit_path_length(path: &mut Schema) {
+pub(super) fn limit_path_length(path: &mut Schema) {
     if let Some(value) = path.pointer_mut("/properties/value") {
         value["maxLength"] = 128.into();
     }

@@ -4,8 +4,9 @@ use std::{borrow::Cow, fmt, net::IpAddr};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-use super::{HttpMethod, PathMatch, is_default};
+use super::{HttpMethod, PathMatch, authentication::limit_path_length, is_default};
 use crate::{
     schema,
     units::{CallerPattern, IpNetwork},
@@ -15,10 +16,13 @@ use crate::{
 pub const MAX_MESH_RULES: u32 = 128;
 /// Maximum length of each list in a rule.
 pub const MAX_ITEMS_PER_MESH_RULE: u32 = 64;
+/// Maximum length of `requests`. The API server multiplies the cost of their validation by this.
+const MAX_REQUESTS_PER_MESH_RULE: u32 = 32;
 /// The name of a ServiceAccount or `*`, optionally after `NAMESPACE/`.
-const ACCOUNT_NAME_PATTERN: &str = r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$";
-const PORT_NAME_PATTERN: &str = "^[-a-z0-9]*[a-z][-a-z0-9]*$";
-const GRPC_NAME_PATTERN: &str = "^[A-Za-z_][A-Za-z0-9_.]*$";
+pub const ACCOUNT_NAME_PATTERN: &str =
+    r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$";
+pub const PORT_NAME_PATTERN: &str = "^[-a-z0-9]*[a-z][-a-z0-9]*$";
+pub const GRPC_NAME_PATTERN: &str = "^[A-Za-z_][A-Za-z0-9_.]*$";
 const ANY_ACCOUNT: &str = "*";
 
 /// Decides who may call the pods of a mesh, and whether plaintext is accepted.
@@ -68,6 +72,12 @@ pub enum MeshDefault {
 /// Allows some ServiceAccounts to call others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(extend("x-kubernetes-validations" = [json!({
+    "rule": "has(self.from) || has(self.networks)",
+    "fieldPath": ".from",
+    "message": "from or networks is required: write from: [] to admit nobody",
+    "refusedIf": "it has neither `from` nor `networks`",
+})]))]
 pub struct MeshAllowRule {
     /// Names of the ServiceAccounts whose pods are called, or `*` for all of them. In a ClusterSidecarPolicy,
     /// `NAMESPACE/NAME` limits a name to one namespace.
@@ -79,7 +89,9 @@ pub struct MeshAllowRule {
     pub to: Vec<String>,
 
     /// The callers. An empty list admits nobody.
+    // Older sidecars need the empty list, but a default in the schema would hide a missing field.
     #[serde(default)]
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
     pub from: Vec<CallerPattern>,
 
@@ -95,7 +107,7 @@ pub struct MeshAllowRule {
 
     /// The HTTP requests and gRPC calls that the callers may send. Defaults to any traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(min = 1, max = MAX_ITEMS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
+    #[schemars(length(min = 1, max = MAX_REQUESTS_PER_MESH_RULE), extend("x-kubernetes-list-type" = "atomic"))]
     pub requests: Vec<MeshRequestMatch>,
 }
 
@@ -110,9 +122,15 @@ pub enum MeshRulePort {
 /// Matches a request if all of its fields do.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(extend("x-kubernetes-validations" = [json!({
+    "rule": "has(self.path) ? has(self.path.value) : has(self.method) || has(self.grpcMethod)",
+    "message": "a method, a grpcMethod or a path is required, and a path needs a value",
+    "refusedIf": "it is empty, or `path` has no `value`",
+})]))]
 pub struct MeshRequestMatch {
     /// Path to match, without the query. Defaults to any path.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = limit_path_cost)]
     pub path: Option<PathMatch>,
 
     /// Method to match, in uppercase. Defaults to any method.
@@ -195,13 +213,32 @@ impl MeshAccess {
             if rule.requests.is_empty() {
                 return MeshDecision::Allow;
             }
-            requests.extend(&rule.requests);
+            requests.extend(rule.requests.iter().filter(|request| !request.is_empty()));
         }
         if requests.is_empty() { MeshDecision::Deny } else { MeshDecision::Requests(requests) }
     }
 
     fn open_rules(&self, account: (&str, &str)) -> impl Iterator<Item = &MeshOpenRule> {
         self.open.iter().filter(move |rule| rule.to.is_empty() || names_account(&rule.to, account))
+    }
+
+    /// Returns the rules as they apply to the pods of `namespace`, without `NAMESPACE/NAME` in `to` or `./` in
+    /// `from`.
+    #[must_use]
+    pub fn for_namespace(&self, namespace: &str) -> Self {
+        let keep_local_accounts = |to: &mut Vec<String>| {
+            *to = local_accounts(to, namespace).map(str::to_owned).collect();
+            !to.is_empty()
+        };
+        let mut access = self.clone();
+        access.open.retain_mut(|rule| rule.to.is_empty() || keep_local_accounts(&mut rule.to));
+        access.allow.retain_mut(|rule| keep_local_accounts(&mut rule.to));
+        for caller in access.allow.iter_mut().flat_map(|rule| &mut rule.from) {
+            if let Some(pattern) = caller.resolve(namespace) {
+                *caller = CallerPattern::Account(pattern);
+            }
+        }
+        access
     }
 
     /// Returns `true` if the rules let a caller reach `port` on a pod that runs as `account`. The mode
@@ -212,9 +249,9 @@ impl MeshAccess {
             == MeshDecision::Allow
     }
 
-    /// Returns the sorted ports that pods running as `account` open to every caller.
-    pub fn open_ports(&self, account: &str) -> Vec<u16> {
-        let rules = self.open_rules(("", account));
+    /// Returns the sorted ports that pods running as this account open to every caller.
+    pub fn open_ports(&self, namespace: &str, account: &str) -> Vec<u16> {
+        let rules = self.open_rules((namespace, account));
         let mut ports: Vec<u16> = rules.flat_map(|rule| &rule.ports).copied().collect();
         ports.sort_unstable();
         ports.dedup();
@@ -238,9 +275,33 @@ impl MeshAllowRule {
     }
 }
 
-fn names_account(entries: &[String], (namespace, account): (&str, &str)) -> bool {
-    let mut entries = entries.iter().map(|entry| entry.split_once('/').unwrap_or((namespace, entry)));
-    entries.any(|(owner, name)| owner == namespace && (name == account || name == ANY_ACCOUNT))
+impl MeshRequestMatch {
+    /// Returns `true` if no field is set, as after a misspelling. Such a match admits nothing.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Returns `true` if the entries of a rule's `to` cover the account.
+pub fn names_account(entries: &[String], (namespace, account): (&str, &str)) -> bool {
+    local_accounts(entries, namespace).any(|name| name == account || name == ANY_ACCOUNT)
+}
+
+fn local_accounts<'a>(entries: &'a [String], namespace: &str) -> impl Iterator<Item = &'a str> {
+    entries.iter().filter_map(move |entry| match entry.split_once('/') {
+        Some((owner, name)) => (owner == namespace).then_some(name),
+        None => Some(entry.as_str()),
+    })
+}
+
+/// Keeps the validation of a path within the API server's cost budget. A path with `//` or a query then gets
+/// only a warning, and admits nothing.
+fn limit_path_cost(path: &mut Schema) {
+    limit_path_length(path);
+    if let Some(validation) = path.pointer_mut("/x-kubernetes-validations/0") {
+        validation["rule"] = "(has(self.type) && self.type == 'RegularExpression') || !has(self.value) || self.value.startsWith('/')".into();
+        validation["message"] = "value must be a path that begins with /".into();
+    }
 }
 
 impl fmt::Display for MeshRulePort {
@@ -268,8 +329,6 @@ impl JsonSchema for MeshRulePort {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -295,9 +354,55 @@ mod tests {
             ("shop", "anyone", "db", 8081, false),
             ("shop", "anyone", "vault", 9090, true),
         ] {
-            let allowed = access.allows(namespace, caller, account, port);
+            let call = MeshCall {
+                caller: Some((namespace, caller)),
+                callee: ("shop", account),
+                port,
+                ..MeshCall::default()
+            };
+            let allowed = access.decide(&call) == MeshDecision::Allow;
             assert_eq!(allowed, expected, "{namespace}/{caller} to {account}:{port}");
         }
-        assert_eq!(access.open_ports("cart"), [8081, 9090]);
+        assert_eq!(access.open_ports("shop", "cart"), [8081, 9090]);
+    }
+
+    #[test]
+    fn decides_by_namespace_network_port_name_and_request() {
+        use MeshDecision::{Allow, Deny, Requests};
+        let access: MeshAccess = serde_json::from_value(json!({
+            "default": "Deny",
+            "allow": [
+                {"to": ["shop/cart", "pay/db"], "from": ["./*"]},
+                {"to": ["cart"], "from": ["*/*"], "ports": ["http"], "requests": [{"method": "GET"}, {}]},
+                {"to": ["web"], "networks": ["10.8.0.0/16"], "ports": [80]},
+                {"to": ["web"], "networks": ["10.9.0.0/16"]},
+                {"to": ["vault"], "from": ["*/*"], "requests": [{"mehtod": "GET"}]},
+            ],
+            "open": [{"to": ["pay/*"], "ports": [80]}],
+        }))
+        .unwrap();
+        let local = access.for_namespace("shop");
+        let port_names = &[("http".to_owned(), 80)];
+        for (caller, account, port, expected) in [
+            ("shop/web", "cart", 80, Allow),
+            ("shop/web", "db", 80, Deny),
+            ("edge/web", "cart", 80, Requests(vec![&access.allow[1].requests[0]])),
+            ("edge/web", "cart", 81, Deny),
+            ("plaintext", "cart", 80, Deny),
+            ("plaintext", "web", 80, Allow),
+            ("plaintext", "web", 81, Deny),
+            ("shop/web", "vault", 80, Deny),
+        ] {
+            let source = Some(IpAddr::from([10, 8, 0, 1]));
+            let call = MeshCall {
+                caller: caller.split_once('/'),
+                source,
+                callee: ("shop", account),
+                port,
+                port_names,
+            };
+            assert_eq!(access.decide(&call), expected, "{call:?}");
+            assert_eq!(local.decide(&call), expected, "{call:?}");
+        }
     }
 }

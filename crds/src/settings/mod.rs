@@ -72,8 +72,9 @@ pub use l4_site::L4Site;
 pub(crate) use limits::MAX_RATE_LIMITS;
 pub use limits::{MAX_RATE_LIMIT_PERIOD, RateLimit, RateLimitScope};
 pub use mesh::{
-    MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess, MeshAllowRule, MeshCall, MeshDecision, MeshDefault,
-    MeshGrpcMethod, MeshMode, MeshOpenRule, MeshRequestMatch, MeshRulePort,
+    ACCOUNT_NAME_PATTERN, GRPC_NAME_PATTERN, MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAccess,
+    MeshAllowRule, MeshCall, MeshDecision, MeshDefault, MeshGrpcMethod, MeshMode, MeshOpenRule,
+    MeshRequestMatch, MeshRulePort, PORT_NAME_PATTERN, names_account,
 };
 pub use oidc::{
     AuthorizationParameter, BearerIssuer, BearerTokens, MAX_SESSION_DURATION, MIN_SESSION_DURATION,

@@ -9,13 +9,32 @@ use super::{
 use crate::schema;
 
 /// An IP network, given by an address and a prefix length.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IpNetwork {
     address: IpAddr,
     prefix_len: u32,
 }
 
 impl IpNetwork {
+    /// Returns the network of the first `prefix_len` bits of `address`, or of all if it has fewer.
+    pub fn new(address: IpAddr, prefix_len: u32) -> Self {
+        match address {
+            IpAddr::V4(address) => {
+                let bits = address.to_bits() & !u32::MAX.unbounded_shr(prefix_len);
+                Self { address: IpAddr::V4(bits.into()), prefix_len: prefix_len.min(u32::BITS) }
+            }
+            IpAddr::V6(address) => {
+                let bits = address.to_bits() & !u128::MAX.unbounded_shr(prefix_len);
+                Self { address: IpAddr::V6(bits.into()), prefix_len: prefix_len.min(u128::BITS) }
+            }
+        }
+    }
+
+    /// Returns `true` if every address of `other` is in this network.
+    pub fn covers(&self, other: &Self) -> bool {
+        self.prefix_len <= other.prefix_len && self.contains(other.address)
+    }
+
     /// Returns the address as it was written, which may have bits set beyond the prefix.
     pub fn address(&self) -> IpAddr {
         self.address

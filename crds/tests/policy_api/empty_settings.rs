@@ -18,7 +18,7 @@ use testkit::{apiserver::ApiServer, eventually};
 
 const SPEC: &str = "
 awsCredentials: {region: eu-central-1, roleArn: 'arn:aws:iam::123456789012:role/a'}
-mesh: {allow: [{to: [a], from: [a/b]}], open: [{ports: [80]}]}
+mesh: {allow: [{to: [a], from: [a/b], requests: [{method: POST, grpcMethod: {service: a.B}}]}], open: [{ports: [80]}]}
 http:
 - name: web
   port: 8000
@@ -29,6 +29,8 @@ tcp: [{name: db, port: 5432, tls: *server, backendTls: *client, health: {}, back
 ";
 
 const REJECTED: &str = "capture mesh mesh.mode mesh.allow mesh.allow[0].ports mesh.open[0].to awsCredentials.sessionPolicy
+    mesh.default mesh.allow[0].requests mesh.allow[0].requests[0].method mesh.allow[0].requests[0].path
+    mesh.allow[0].requests[0].grpcMethod mesh.allow[0].requests[0].grpcMethod.method
     http[0].authentication http[0].authentication.allow http[0].authentication.allow[0].claims
     http[0].authentication.allow[0].names http[0].authentication.public[0].method http[0].authentication.public[0].path
     http[0].authentication.public[0].path.value http[0].maxBodySize http[0].rateLimits http[0].trustedProxies

@@ -60,7 +60,7 @@ impl<'a> MeshDrift<'a> {
             Some(MeshCapture::Filtered) => {
                 let account = annotations.get(annotations::SERVICE_ACCOUNT).map_or("default", String::as_str);
                 self.desired != pod.capture
-                    || self.mesh.is_some_and(|mesh| mesh.access.open_ports(account) != pod.open)
+                    || self.mesh.is_some_and(|mesh| mesh.access.open_ports("", account) != pod.open)
             }
         }
     }

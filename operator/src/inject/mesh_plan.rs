@@ -73,7 +73,7 @@ impl MeshPlan {
         let mut probes = ProbeRewrite::default();
         if record.capture == Some(MeshCapture::Filtered) {
             record.open = match &spec.mesh {
-                Some(mesh) => mesh.access.open_ports(pod.service_account()),
+                Some(mesh) => mesh.access.open_ports("", pod.service_account()),
                 None => captured::filter_open_ports(&pod),
             };
             probes = ProbeRewrite::new(&pod, &record.open, request.uid);

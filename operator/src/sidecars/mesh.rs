@@ -42,7 +42,7 @@ impl SidecarMesh {
 impl MeshSummary {
     pub(crate) fn new(report: &MeshReport, access: &MeshAccess) -> Self {
         let account = report.account.as_deref().and_then(|account| account.split_once('/'));
-        let open = access.open_ports(account.map_or("", |(_, name)| name));
+        let open = access.open_ports("", account.map_or("", |(_, name)| name));
         let edges = report.edges.iter().map(|edge| &edge.key);
         let unexpected =
             edges.filter(|edge| edge.direction == Direction::Outbound || !open.contains(&edge.port));

@@ -311,7 +311,7 @@ fn is_denied(link: &Link, callee: &SurveyedPod) -> Option<bool> {
 /// Returns whether the callee's filter would reset a plaintext connection in Strict mode.
 fn is_filtered(from: &Peer, port: u16, callee: &SurveyedPod) -> Option<bool> {
     if !callee.capture.is_some_and(|capture| capture.redirects())
-        || callee.access()?.open_ports(callee.account_name()).contains(&port)
+        || callee.access()?.open_ports("", callee.account_name()).contains(&port)
     {
         return Some(false);
     }

@@ -266,7 +266,7 @@ fn describe_outdated_filters(pods: &[MeshPod]) -> Option<String> {
         None => false,
         Some(MeshCapture::Filtered) => {
             pod.mesh.open
-                != pod.effective.spec.access.open_ports(pod.info.service_account().unwrap_or_default())
+                != pod.effective.spec.access.open_ports("", pod.info.service_account().unwrap_or_default())
         }
         Some(_) => pod.expects_filter,
     })?;

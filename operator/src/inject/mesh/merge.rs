@@ -33,8 +33,8 @@ fn add_missing(names: &mut Vec<String>, more: &[String]) {
 pub(crate) fn extra_plaintext_fields(mesh: &MeshSpec, base: &MeshSpec) -> Vec<&'static str> {
     let named = mesh.access.open.iter().flat_map(|rule| &rule.to).map(String::as_str);
     let opens_more = named.chain(["*"]).any(|account| {
-        let open = base.access.open_ports(account);
-        mesh.access.open_ports(account).iter().any(|port| !open.contains(port))
+        let open = base.access.open_ports("", account);
+        mesh.access.open_ports("", account).iter().any(|port| !open.contains(port))
     });
     let excludes_more = mesh.exclude.iter().any(|service| !base.exclude.contains(service));
     opens_more.then_some("mesh.open").into_iter().chain(excludes_more.then_some("mesh.exclude")).collect()

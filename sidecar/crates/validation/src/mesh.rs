@@ -1,11 +1,11 @@
-//! Validates the mesh's directory of Services, and separates its access rules from the rest of a file.
+//! Validates the mesh's Services and request matches, and separates its access rules from the rest of a file.
 
 use std::collections::HashSet;
 
-use crds::config::{HttpListener, Mesh};
+use crds::config::{HttpListener, Mesh, MeshAccess};
 use serde_json::{Value, json};
 
-use super::{Problem, field_scope::FieldScope, rules::check_http_listener};
+use super::{Problem, field_scope::FieldScope, route_rules::check_path, rules::check_http_listener};
 
 pub(super) fn check_mesh(mesh: &Mesh) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -31,6 +31,22 @@ pub(super) fn check_mesh(mesh: &Mesh) -> Vec<Problem> {
     problems
 }
 
+/// Reports the request matches that cannot be evaluated, and therefore admit nothing.
+pub(super) fn check_requests(access: &MeshAccess) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (rule_index, rule) in access.allow.iter().enumerate() {
+        for (index, request) in rule.requests.iter().enumerate() {
+            let path = format!("mesh.allow[{rule_index}].requests[{index}]");
+            problems.extend(request.path.as_ref().and_then(|matcher| check_path(matcher, &path)));
+            if request.is_empty() {
+                let remedy = "set method, path or grpcMethod";
+                problems.push(Problem::for_field(path, "an empty match admits no request", remedy));
+            }
+        }
+    }
+    problems
+}
+
 /// Reduces a file to its policy reference and its mesh without the Services. Returns `None` if wrong indentation
 /// has moved the mode or the rules out of the mesh, because the remainder would admit more than intended.
 pub(super) fn extract_access(mut file: Value) -> Option<Value> {
@@ -38,7 +54,9 @@ pub(super) fn extract_access(mut file: Value) -> Option<Value> {
     let services = mesh.as_object_mut()?.remove("services").unwrap_or_default();
     let mut neighbors =
         file.as_object()?.values().chain(services.as_array().into_iter().flatten()).chain([&file]);
-    if neighbors.any(|section| ["mode", "allow"].iter().any(|field| section.get(field).is_some())) {
+    if neighbors.any(|section| {
+        ["mode", "default", "allow", "requests"].iter().any(|field| section.get(field).is_some())
+    }) {
         return None;
     }
     Some(match file.get("policy") {

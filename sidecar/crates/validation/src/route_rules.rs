@@ -118,7 +118,7 @@ fn check_match(matcher: &RouteMatch, path: &str, problems: &mut Vec<Problem>) {
     }
 }
 
-fn check_path(matcher: &PathMatch, path: &str) -> Option<Problem> {
+pub(super) fn check_path(matcher: &PathMatch, path: &str) -> Option<Problem> {
     let is_expression = matcher.kind == PathMatchType::RegularExpression;
     is_expression.then(|| check_regex(&matcher.value, &format!("{path}.path.value")))?
 }

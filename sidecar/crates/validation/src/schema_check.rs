@@ -139,6 +139,9 @@ impl Reporter for SchemaChecker<'_> {
                 );
                 return self.report(path, message, remedy);
             }
+        } else if path.starts_with("mesh.allow[") && path.contains(".requests[") {
+            // Ignoring a condition would admit more requests.
+            return self.report(path, "unknown field".to_owned(), remedy);
         } else if is_listener_path(path) && unknown::is_security_field_path(path) {
             let message = "this sidecar is too old to support the field, and ignoring it would leave the listener unprotected";
             let remedy = "replace the pod to get a sidecar that supports it";

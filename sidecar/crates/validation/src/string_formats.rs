@@ -4,12 +4,13 @@ use std::{str::FromStr, sync::LazyLock};
 
 use crds::{
     config::{
-        AWS_NAME_PATTERN, CORS_ORIGIN_PATTERN, CorsOrigin, HEADER_PATTERN, HOST_PATTERN, METHOD_PATTERN,
-        PRINTABLE_PATTERN, ROLE_ARN_PATTERN, ROUTE_PATH_PATTERN, TEMPLATE_VARIABLE_PATTERN,
+        ACCOUNT_NAME_PATTERN, AWS_NAME_PATTERN, CORS_ORIGIN_PATTERN, CorsOrigin, GRPC_NAME_PATTERN,
+        HEADER_PATTERN, HOST_PATTERN, METHOD_PATTERN, PORT_NAME_PATTERN, PRINTABLE_PATTERN, ROLE_ARN_PATTERN,
+        ROUTE_PATH_PATTERN, TEMPLATE_VARIABLE_PATTERN,
     },
     units::{
-        AccountPattern, AddressPattern, BucketName, ByteSize, DnsName, Duration, FileMode, FilePath,
-        HexBytes, HttpUrl, IpNetwork, ListenAddress, PathPrefix, RedirectHost, ServerNamePattern,
+        AccountPattern, AddressPattern, BucketName, ByteSize, CallerPattern, DnsName, Duration, FileMode,
+        FilePath, HexBytes, HttpUrl, IpNetwork, ListenAddress, PathPrefix, RedirectHost, ServerNamePattern,
         StatusRange,
     },
 };
@@ -27,6 +28,7 @@ pub(super) fn validator_for(schema: &Value) -> Option<StringValidator> {
             (schema_pattern::<AddressPattern>(), validate_parsed::<AddressPattern>),
             (schema_pattern::<BucketName>(), validate_parsed::<BucketName>),
             (schema_pattern::<ByteSize>(), validate_parsed::<ByteSize>),
+            (schema_pattern::<CallerPattern>(), validate_parsed::<CallerPattern>),
             (DURATION_PATTERN.clone(), validate_parsed::<Duration>),
             (schema_pattern::<DnsName>(), validate_parsed::<DnsName>),
             (schema_pattern::<FileMode>(), validate_parsed::<FileMode>),
@@ -42,7 +44,9 @@ pub(super) fn validator_for(schema: &Value) -> Option<StringValidator> {
             (Some("^/[!-~]*$".to_owned()), validate_request_path),
             (Some("^/[!-:<-~]*$".to_owned()), validate_cookie_path),
             (Some("^(/[A-Za-z0-9._~-]+)+$".to_owned()), validate_login_prefix),
-            (Some(r"^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$".to_owned()), validate_account_name),
+            (Some(ACCOUNT_NAME_PATTERN.to_owned()), validate_account_name),
+            (Some(GRPC_NAME_PATTERN.to_owned()), validate_grpc_name),
+            (Some(PORT_NAME_PATTERN.to_owned()), validate_port_name),
             (Some(ROLE_ARN_PATTERN.to_owned()), validate_role_arn),
             (Some(ROUTE_PATH_PATTERN.to_owned()), validate_route_path),
             (Some(AWS_NAME_PATTERN.to_owned()), validate_aws_name),
@@ -117,11 +121,29 @@ fn validate_login_prefix(text: &str) -> Result<(), (String, String)> {
 }
 
 fn validate_account_name(text: &str) -> Result<(), (String, String)> {
-    if text == "*" || crds::names::is_valid_object_name(text) {
+    if text == "*" || crds::names::is_valid_object_name(text) || text.parse::<AccountPattern>().is_ok() {
         return Ok(());
     }
     let message = format!("{text:?} is not a valid ServiceAccount name");
-    Err((message, "use a name without its namespace, or * for all accounts".to_owned()))
+    Err((message, "use NAME, NAMESPACE/NAME, or * for all accounts".to_owned()))
+}
+
+fn validate_grpc_name(text: &str) -> Result<(), (String, String)> {
+    let has_valid_chars = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.".contains(&byte));
+    if has_valid_chars && text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_') {
+        return Ok(());
+    }
+    let message = format!("{text:?} is not a valid gRPC name");
+    Err((message, "use an exact name without slashes, as in pay.Pay or Charge".to_owned()))
+}
+
+fn validate_port_name(text: &str) -> Result<(), (String, String)> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    if text.bytes().all(is_allowed) && text.bytes().any(|byte| byte.is_ascii_lowercase()) {
+        return Ok(());
+    }
+    let message = format!("{text:?} is not a valid port name");
+    Err((message, "use the name of a container port, or a number without quotes".to_owned()))
 }
 
 fn validate_aws_name(text: &str) -> Result<(), (String, String)> {

@@ -90,6 +90,10 @@ impl Validator {
         problems.extend(rules::check_identity_issuer_uses_https(&value));
         problems.extend(config.aws_credentials.iter().filter_map(rules::check_aws_credentials));
         problems.extend(config.mesh.iter().flat_map(mesh::check_mesh));
+        // A policy's status warns about these instead, so that they cannot delay a revocation.
+        if let Some(mesh) = config.mesh.as_ref().filter(|_| config.policy.is_none()) {
+            problems.extend(mesh::check_requests(&mesh.access));
+        }
         problems.extend(config.files.iter().flat_map(file_items::check_files));
         let mut template_errors: Vec<_> = config.files.iter().flat_map(file_items::check_templates).collect();
         if !self.template_errors_are_warnings {
@@ -195,6 +199,29 @@ fn invalid_config(problems: Vec<Problem>) -> InvalidConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mistakes_in_mesh_rules_fail_closed() {
+        let validator = Validator::new(([127, 0, 0, 1], 15470).into());
+        let policy = "policy: {namespace: shop, name: mesh, generation: 1}";
+        for (request, loads_by_hand, loads_from_operator) in [
+            ("{method: POST, grpcMethod: {service: pay.Pay}}", true, true),
+            ("{}", false, true),
+            ("{path: {type: RegularExpression, value: (}}", false, true),
+            ("{method: GET, pth: {value: /a}}", false, false),
+            ("{path: {vaule: /a}}", false, false),
+            ("{grpcMethod: {service: /pay.Pay}}", false, false),
+            ("", false, false),
+        ] {
+            let rule = format!("{{to: [shop/a], from: [./*], ports: [http, 80], requests: [{request}]}}");
+            let loads = |rest: &str| {
+                let text = format!("mesh: {{allow: [{rule}]}}\n{rest}");
+                validator.validate_mesh_access(text.as_bytes()).is_some()
+            };
+            assert_eq!((loads(""), loads(policy)), (loads_by_hand, loads_from_operator), "{request}");
+            assert!(!loads("default: Deny"), "a misplaced default was ignored");
+        }
+    }
 
     #[test]
     fn empty_security_setting_loads_with_warning() {

@@ -136,14 +136,14 @@ impl NetworkPolicySuggestion {
         let mut ports = BTreeSet::from([ADMIN_PORT, MESH_TUNNEL_PORT]);
         ports.extend(listeners.map(|listener| listener.port).chain(has_store.then_some(KV_PEERS_PORT)));
         // No account has an empty name, so these are the ports that all accounts open.
-        ports.extend(mesh.access.open_ports(""));
+        ports.extend(mesh.access.open_ports("", ""));
         let rules = tcp_ports(ports.iter().copied()).chain([json!({"protocol": "UDP"})]);
         self.items.push(network_policy(namespace, &name, &selector, rules));
 
         let selected = pods.iter().filter(|pod| selector_matches(&policy.spec.pod_selector, &pod.labels));
         let accounts: BTreeSet<&String> = mesh.access.open.iter().flat_map(|rule| &rule.to).collect();
         for account in accounts {
-            let mut extra = mesh.access.open_ports(account);
+            let mut extra = mesh.access.open_ports("", account);
             extra.retain(|port| !ports.contains(port));
             if extra.is_empty() {
                 continue;

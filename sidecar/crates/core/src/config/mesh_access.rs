@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, net::SocketAddr};
 
-use crds::config::{MeshAccess, PolicyReference};
+use crds::config::{MeshAccess, MeshMode, PolicyReference};
 use serde::{Deserialize, Serialize};
 use validation::Validator;
 
@@ -29,6 +29,9 @@ pub struct AccessTracker {
     current: Option<AccessVersion>,
     /// Fingerprints of older versions that the mounted file may still show.
     replaced: VecDeque<u64>,
+    /// Whether a version has been seen that is at least as new as the pod.
+    #[serde(default)]
+    has_caught_up: bool,
     /// Whether `current` came from the file, whose next version is then certainly newer.
     #[serde(skip)]
     follows_file: bool,
@@ -61,6 +64,26 @@ impl AccessVersion {
 impl AccessTracker {
     pub fn current(&self) -> Option<&AccessVersion> {
         self.current.as_ref()
+    }
+
+    /// Returns the rules to enforce. A pod that was admitted in Strict mode, at `strict_generation` of its policy,
+    /// stays Strict for as long as its configuration may be older than that.
+    pub fn enforced_access(&mut self, strict_generation: Option<i64>) -> Option<MeshAccess> {
+        let current = self.current.as_ref()?;
+        let mut access = current.access.clone().unwrap_or_default();
+        let generation = current.policy.as_ref().map(|policy| policy.generation);
+        // A combined policy can change the mode without changing the generation.
+        let is_confirmed = access.mode == MeshMode::Strict || self.is_api_connected;
+        self.has_caught_up |=
+            generation > strict_generation || generation == strict_generation && is_confirmed;
+        if strict_generation.is_some() && !self.has_caught_up && access.mode != MeshMode::Strict {
+            tracing::warn!(
+                "enforcing Strict mode, because the configuration may be older than the pod: if the policy is \
+                 Permissive, recreate the pod"
+            );
+            access.mode = MeshMode::Strict;
+        }
+        Some(access)
     }
 
     /// Records that a source has this version.
@@ -119,6 +142,38 @@ impl AccessTracker {
         if !self.replaced.contains(&fingerprint) {
             self.replaced.push_front(fingerprint);
             self.replaced.truncate(MAX_REPLACED_VERSIONS);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ConfigOrigin::*, MeshMode::*, *};
+
+    #[test]
+    fn older_configuration_never_opens_strict_pod() {
+        for (history, expected) in [
+            (&[(File, 2, Permissive), (Api, 2, Permissive)][..], Strict),
+            (&[(File, 1, Strict), (File, 2, Permissive)], Strict),
+            (&[(File, 3, Permissive)], Strict),
+            (&[(File, 4, Permissive)], Permissive),
+            // A combined policy has changed the mode.
+            (&[(File, 3, Permissive), (Api, 3, Permissive)], Permissive),
+            (&[(File, 3, Strict), (File, 3, Permissive)], Permissive),
+            // The policy was recreated.
+            (&[(Api, 3, Strict), (Api, 1, Permissive)], Permissive),
+        ] {
+            let mut tracker = AccessTracker::default();
+            let mut enforced = None;
+            for (origin, generation, mode) in history {
+                let text = format!(
+                    "policy: {{namespace: a, name: b, generation: {generation}}}\nmesh: {{mode: {mode:?}}}"
+                );
+                let version = AccessVersion::read(text.as_bytes(), ([127, 0, 0, 1], 15470).into());
+                tracker.observe(*origin, version.unwrap());
+                enforced = tracker.enforced_access(Some(3));
+            }
+            assert_eq!(enforced.unwrap().mode, expected, "{history:?}");
         }
     }
 }

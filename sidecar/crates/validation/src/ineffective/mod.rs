@@ -9,10 +9,11 @@ mod cache;
 mod files;
 mod http;
 mod l4;
+mod mesh;
 mod oauth2_proxy;
 mod routes;
 
-use crds::config::{AwsCredentials, MeshAccess, MeshRulePort, SidecarConfig};
+use crds::config::{AwsCredentials, SidecarConfig};
 
 use super::{Problem, field_scope::FieldScope};
 
@@ -42,7 +43,8 @@ pub fn find_ineffective_settings(config: &SidecarConfig) -> Vec<Problem> {
         FieldScope::new("kv", &mut warnings).report_unused(&fields, "without peers", "add peers");
     }
     if let Some(mesh) = &config.mesh {
-        check_mesh_access(&mesh.access, &mut FieldScope::new("mesh", &mut warnings));
+        warnings.extend(crate::mesh::check_requests(&mesh.access));
+        mesh::check_access(&mesh.access, &mut FieldScope::new("mesh", &mut warnings));
     }
     if let Some(credentials) = &config.aws_credentials {
         check_aws_credentials(credentials, &mut FieldScope::new("awsCredentials", &mut warnings));
@@ -53,21 +55,6 @@ pub fn find_ineffective_settings(config: &SidecarConfig) -> Vec<Problem> {
 /// Returns the warning for an [empty feature key](crds::empty_settings::find_features) at `path`.
 pub fn empty_feature_warning(path: &str) -> Problem {
     Problem::for_field(path, "the key is empty, so the feature is off", crds::empty_settings::remedy(path))
-}
-
-fn check_mesh_access(access: &MeshAccess, scope: &mut FieldScope<'_>) {
-    for (index, rule) in access.allow.iter().enumerate() {
-        let is_open = |port: &&MeshRulePort| match port {
-            MeshRulePort::Number(port) => {
-                rule.to.iter().all(|account| access.open_ports(account).contains(port))
-            }
-            MeshRulePort::Name(_) => false,
-        };
-        if let Some(port) = rule.ports.iter().find(is_open) {
-            let message = format!("port {port} is also in open, so it accepts every caller");
-            scope.list_item("allow", index).field("ports").report(message, "remove it from one of the lists");
-        }
-    }
 }
 
 fn check_aws_credentials(credentials: &AwsCredentials, scope: &mut FieldScope<'_>) {
