@@ -14,6 +14,7 @@ mod injected;
 mod isolated;
 pub mod manifests;
 pub mod mesh;
+pub mod mesh_pods;
 mod metrics;
 pub mod output;
 mod paths;

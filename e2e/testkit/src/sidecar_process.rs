@@ -132,10 +132,27 @@ impl Sidecar {
         arguments: &[&str],
         env_vars: &[(&str, &str)],
     ) -> Self {
+        Self::spawn_with_wrapper(&[], directory, address, admin, arguments, env_vars)
+    }
+
+    /// `wrapper` is a command line that executes the program appended to it.
+    pub(crate) fn spawn_with_wrapper(
+        wrapper: &[&str],
+        directory: TempDir,
+        address: SocketAddr,
+        admin: SocketAddr,
+        arguments: &[&str],
+        env_vars: &[(&str, &str)],
+    ) -> Self {
         let program = built_binary_path("sidecar").unwrap();
         let common_args = ["--log-format", "text", "--admin-address", &admin.to_string()];
         let process = Process::start("KILL", &directory.path().join("log"), |command| {
-            command.arg(program).args(arguments).args(common_args).envs(env_vars.iter().copied())
+            command
+                .args(wrapper)
+                .arg(program)
+                .args(arguments)
+                .args(common_args)
+                .envs(env_vars.iter().copied())
         });
         let mut sidecar = Self { address, admin_address: admin, process: process.unwrap(), directory };
         retry("the sidecar responds on its admin port", || {
