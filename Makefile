@@ -97,7 +97,7 @@ test-link: ## Test the linker flags with an older and a newer glibc
 .PHONY: test-privileged
 test-privileged: ## Run the socket and process tests that create namespaces
 	hack/install-packages iproute2:ip mount nftables:nft procps:/bin/kill util-linux:unshare
-	$(CARGO) test --workspace --test http --test kv --test l4 --test process privileged::
+	$(CARGO) test --workspace --lib --test http --test kv --test l4 --test process privileged::
 
 .PHONY: test-long
 test-long: test-images ## Run the cluster scenarios that take minutes each (part of `release`, not of `test-all`)

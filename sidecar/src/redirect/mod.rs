@@ -1,21 +1,32 @@
 //! Installs nftables rules in the pod's network namespace that redirect connections to the sidecar. [`rules`]
-//! builds them and [`netlink`] commits them in one transaction.
+//! builds them and [`nftables`] commits them in one transaction.
 //!
 //! The rules live in a dedicated table, so other programs' rules are unaffected. Either the pod's init
 //! container installs them, or the node [`agent`] does while the init container [`wait`]s.
 
 pub(crate) mod agent;
-mod netlink;
+mod features;
+mod nftables;
 mod rules;
 mod wait;
 
-use std::{fs, io, time::Duration};
+use std::{
+    collections::BTreeSet,
+    env, fs,
+    io::{self, Write},
+    net::IpAddr,
+    time::Duration,
+};
 
 use clap::Parser;
-use crds::captured::RedirectRule;
+use crds::{captured::RedirectRule, mesh::kernel::DEFAULT_CLUSTER_NETWORKS, units::IpNetwork};
 use rustix::io::Errno;
 
-use self::rules::IpFamily;
+use self::{
+    features::{KernelFeature, commit_with_fallback},
+    nftables::IpFamily,
+    rules::TableSpec,
+};
 
 /// The rules of one pod, as the arguments of its init container.
 #[derive(Debug, Parser)]
@@ -23,9 +34,21 @@ pub(crate) struct RedirectArgs {
     /// Group ID of the sidecar, whose own connections are not redirected
     #[arg(long, value_name = "GID")]
     except_group: u32,
-    /// Redirect all other outbound TCP connections to port 15473
+    /// Redirect all other TCP connections to the cluster's networks to port 15473
     #[arg(long)]
     all_tcp: bool,
+    /// Redirect inbound TCP connections to port 15472, and let the sidecar keep their source address
+    #[arg(long, conflicts_with = "filter")]
+    inbound: bool,
+    /// Network of the cluster [default: the private networks and 100.64.0.0/10]
+    #[arg(long = "network", value_name = "CIDR", requires = "all_tcp")]
+    networks: Vec<IpNetwork>,
+    /// TCP port that bypasses the sidecar in both directions
+    #[arg(long = "skip-port", value_name = "PORT")]
+    skip_ports: Vec<u16>,
+    /// Network that the application calls directly
+    #[arg(long = "skip-network", value_name = "CIDR")]
+    skip_networks: Vec<IpNetwork>,
     /// Reset inbound TCP connections, except to the sidecar's ports and the open ones
     #[arg(long)]
     filter: bool,
@@ -49,7 +72,7 @@ pub(crate) struct RedirectArgs {
 pub(crate) enum RedirectError {
     #[error(
         "this node's kernel cannot redirect connections ({0}): load its modules nf_tables, \
-         nft_chain_nat and nft_nat (for a Strict mesh also nft_reject_ipv4 and nft_reject_ipv6), or set capture: HostsFile in the policy"
+         nft_chain_nat and nft_nat (for a mesh also nft_ct, nft_reject_ipv4 and nft_reject_ipv6), or set capture: HostsFile in the policy"
     )]
     KernelUnsupported(io::Error),
     #[error(
@@ -83,25 +106,53 @@ impl From<Errno> for RedirectError {
 impl RedirectArgs {
     /// Installs the rules, or waits for the node agent to do so.
     pub(crate) fn execute(&self) -> Result<(), RedirectError> {
-        if self.wait { wait::wait_for_rules(Duration::from_secs(self.timeout)) } else { self.install() }
-    }
-
-    /// Installs the rules in the calling thread's network namespace, replacing those of an earlier run.
-    fn install(&self) -> Result<(), RedirectError> {
-        // IPv4 comes last, because its table has the marker that ends the init container's wait.
-        if let Some(batch) = rules::build_replace_batch(self, IpFamily::V6)
-            && let Err(errno) = batch.commit()
-            && self.needs_ipv6(&read_ipv6_addresses()?)
-        {
-            return Err(errno.into());
+        if self.wait {
+            return wait::wait_for_rules(Duration::from_secs(self.timeout));
         }
-        Ok(rules::build_replace_batch(self, IpFamily::V4).map_or(Ok(()), |batch| batch.commit())?)
+        for feature in self.install()? {
+            let _ = writeln!(io::stderr(), "warning: {}", feature.warning());
+        }
+        Ok(())
     }
 
-    /// Returns `true` if traffic could bypass the rules over IPv6. A link-local address matters only to the
-    /// filter, because other pods on the node can reach it.
+    /// Installs the rules in the calling thread's network namespace, replacing those of an earlier run. Returns
+    /// the optional features that the kernel lacks.
+    fn install(&self) -> Result<BTreeSet<KernelFeature>, RedirectError> {
+        let commit = |family| {
+            commit_with_fallback(|missing_features| {
+                TableSpec { args: self, family, missing_features }.build().commit()
+            })
+        };
+        let missing_for_ipv6 = match commit(IpFamily::V6) {
+            Err(errno) if self.needs_ipv6(&read_ipv6_addresses()?) => return Err(errno.into()),
+            result => result.unwrap_or_default(),
+        };
+        // IPv4 comes last, because its table has the marker that ends the init container's wait.
+        Ok(commit(IpFamily::V4)?.into_iter().chain(missing_for_ipv6).collect())
+    }
+
+    /// Returns the networks that `--all-tcp` covers, or `None` for every address.
+    fn redirected_networks(&self) -> Option<Vec<IpNetwork>> {
+        if !self.networks.is_empty() {
+            return Some(self.networks.clone());
+        }
+        let defaults: Vec<IpNetwork> =
+            DEFAULT_CLUSTER_NETWORKS.iter().filter_map(|text| text.parse().ok()).collect();
+        // Older operators pass neither `--inbound` nor the networks. Their pods keep redirecting every address if
+        // they are Strict, or if the cluster's Services may be outside the defaults.
+        let api_server =
+            env::var("KUBERNETES_SERVICE_HOST").ok().and_then(|host| host.parse::<IpAddr>().ok());
+        let has_public_services =
+            api_server.is_some_and(|ip| !defaults.iter().any(|network| network.contains(ip)));
+        (self.inbound || !(self.filter || self.wait || has_public_services)).then_some(defaults)
+    }
+
+    /// Returns `true` if traffic could bypass the rules over IPv6. A link-local address matters only to inbound
+    /// rules, because other pods on the node can reach it.
     fn needs_ipv6(&self, addresses: &str) -> bool {
-        let is_reachable = |line: &str| !line.ends_with(" lo") && (self.filter || !line.starts_with("fe80"));
+        let has_inbound_rules = self.filter || self.inbound;
+        let is_reachable =
+            |line: &str| !line.ends_with(" lo") && (has_inbound_rules || !line.starts_with("fe80"));
         addresses.lines().any(is_reachable) || self.redirections.iter().any(|rule| rule.from.is_ipv6())
     }
 }
@@ -128,6 +179,7 @@ mod tests {
             ("--filter", "", false),
             ("--filter", loopback, false),
             ("--filter", link_local, true),
+            ("--inbound", link_local, true),
             ("--all-tcp", link_local, false),
             ("--all-tcp", global, true),
             ("[fd96::1]:80=[::1]:15480", "", true),

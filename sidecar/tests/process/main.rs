@@ -17,6 +17,7 @@ mod listener_changes;
 mod loops;
 mod metrics;
 mod redirect;
+mod redirect_transparent;
 mod rejections;
 mod reload;
 mod reload_l4;

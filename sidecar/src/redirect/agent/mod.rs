@@ -139,7 +139,8 @@ impl NodeAgent {
             .map_err(|_| AgentError::Api("the API server did not respond in time".to_owned()))?
             .map_err(|error| AgentError::Api(format_error_chain(&error)))?;
         let rules = rules_for_process(&pod, &self.node, &process.cgroups)?;
-        task::spawn_blocking(move || install_in_namespace(&process.network, &rules))
+        let name = format!("{}/{}", process.pod_namespace, process.pod_name);
+        task::spawn_blocking(move || install_in_namespace(&name, &process.network, &rules))
             .await
             .map_err(|error| AgentError::EnterNamespace(error.into()))?
     }
@@ -175,11 +176,14 @@ fn cgroup_markers(pod: &Pod) -> impl Iterator<Item = String> {
 }
 
 /// Installs the rules from a thread that ends afterwards, so that no other work runs in the pod's namespace.
-fn install_in_namespace(network: &File, rules: &RedirectArgs) -> Result<(), AgentError> {
+fn install_in_namespace(pod: &str, network: &File, rules: &RedirectArgs) -> Result<(), AgentError> {
     let install = || {
         move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))
             .map_err(|errno| AgentError::EnterNamespace(errno.into()))?;
-        Ok(rules.install()?)
+        for feature in rules.install()? {
+            tracing::warn!(pod, "{}", feature.warning());
+        }
+        Ok(())
     };
     thread::scope(|scope| scope.spawn(install).join())
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
