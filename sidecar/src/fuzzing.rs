@@ -7,6 +7,7 @@ use std::{fmt::Debug, io::ErrorKind, net::SocketAddr, str::FromStr};
 
 use crds::{
     config::{AddressFamily, ProxyProtocolVersion, ServiceBackend, Transport},
+    mesh::lookup::LookupKey,
     units::{
         Address, AddressPattern, DnsName, Duration, HexBytes, HttpUrl, ListenAddress, Quantity, RedirectHost,
         ServerNamePattern, StatusRange,
@@ -22,6 +23,7 @@ use sidecar_core::{
         Locality,
         service::{endpoints, slices},
     },
+    kubernetes::AnswerReader,
     probe::fuzzing as probe,
     telemetry::spans,
 };
@@ -30,7 +32,7 @@ use sidecar_http_types::fuzzing as message;
 use sidecar_kv_server::fuzzing as kv;
 use sidecar_net::{
     Socket,
-    mesh::fuzzing as mesh,
+    mesh::{Lookups, fuzzing as mesh},
     postgres::fuzzing as postgres,
     proxy_protocol::{self, ProxiedAddresses},
 };
@@ -44,7 +46,7 @@ use top_view::fuzzing as top;
 
 use crate::command::fuzzing as command;
 
-const TARGETS: [NamedFuzzTarget; 35] = [
+const TARGETS: [NamedFuzzTarget; 38] = [
     ("api-keys", auth::api_keys),
     ("chunks", message::chunks),
     ("command-line", command::fuzz_command_line),
@@ -58,12 +60,15 @@ const TARGETS: [NamedFuzzTarget; 35] = [
     ("headers-file", fuzz_headers_file),
     ("http2-frames", http2::fuzzing::fuzz_frames),
     ("http2-head", http2::fuzzing::fuzz_header_block),
+    ("inbound-opening", mesh::inbound_opening),
     ("key-set", auth::key_set),
     ("kv-peer", kv::fuzz_peer),
     ("kv-snapshot", kv::fuzz_snapshot),
     ("login-cookies", auth::login_cookies),
     ("login-query", auth::login_query),
     ("login-session", auth::login_session),
+    ("lookup-answers", fuzz_lookup_answers),
+    ("mesh-request", http::mesh_request),
     ("password-file", auth::password_file),
     ("postgres-client", postgres::check_client_message),
     ("postgres-server", postgres::check_server_messages),
@@ -152,6 +157,24 @@ fn fuzz_endpoints(bytes: &[u8]) {
             endpoints::extract_endpoints(&object, &service);
         }
     }
+}
+
+/// Checks that the operator's answers do not depend on how the stream was split, and that only those to a
+/// subscription are stored.
+fn fuzz_lookup_answers(bytes: &[u8]) {
+    let keys = [
+        LookupKey::Address([10, 0, 0, 1].into()),
+        LookupKey::Endpoints("a/b".to_owned()),
+        LookupKey::Cluster,
+    ];
+    let read = |chunk_len| {
+        let (lookups, mut reader) = (Lookups::default(), AnswerReader::default());
+        let subscriptions = keys.clone().map(|key| lookups.subscribe(key));
+        let is_valid = bytes.chunks(chunk_len).all(|chunk| reader.read(chunk, &lookups).is_ok());
+        assert!(lookups.snapshot().iter().all(|(key, _)| keys.contains(key)));
+        (is_valid, subscriptions.map(|subscription| subscription.borrow().answer().cloned()))
+    };
+    assert_eq!(read(3), read(usize::MAX));
 }
 
 /// Checks that the PROXY protocol parser consumes exactly the header, and never more than the maximum header

@@ -5,7 +5,10 @@ use std::{env, fs, net::SocketAddr, num::NonZeroUsize, path::PathBuf};
 use anyhow::Context;
 use clap::Args;
 use crds::{
-    mesh::{MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, SERVED_PORTS_ENV_VAR, ServedPort},
+    mesh::{
+        ACCOUNT_ENV_VAR, MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, PORT_NAMES_ENV_VAR,
+        SERVED_PORTS_ENV_VAR, STRICT_GENERATION_ENV_VAR, ServedPort,
+    },
     names::MESH_TUNNEL_PORT,
 };
 use sidecar_core::{discovery::Locality, flags::parse_thread_count, telemetry::log};
@@ -106,6 +109,11 @@ A minimal configuration:
       backends:
       - addresses: [\"10.0.0.{1...3}:80\"]";
 
+fn parse_port_names(text: &str) -> Vec<(String, u16)> {
+    let entries = text.split(',').filter_map(|entry| entry.split_once('='));
+    entries.filter_map(|(name, port)| Some((name.to_owned(), port.parse().ok()?))).collect()
+}
+
 impl RunArgs {
     pub(super) fn execute(self) -> anyhow::Result<()> {
         log::init(self.log_level, self.log_format);
@@ -114,7 +122,7 @@ impl RunArgs {
             None => None,
         };
         let config_map = match self.config_map {
-            Some(name) => Some(ConfigMapName { namespace: resolve_namespace(self.namespace)?, name }),
+            Some(name) => Some(ConfigMapName { namespace: resolve_namespace(self.namespace.clone())?, name }),
             None => None,
         };
         let admin_address = self.admin_address.unwrap_or_else(default_admin_address);
@@ -124,6 +132,9 @@ impl RunArgs {
                 .mesh_address
                 .unwrap_or_else(|| (wildcard_address(), MESH_TUNNEL_PORT).into()),
             admin_port: admin_address.port(),
+            port_names: parse_port_names(&env::var(PORT_NAMES_ENV_VAR).unwrap_or_default()),
+            account: self.namespace.zip(env::var(ACCOUNT_ENV_VAR).ok()),
+            strict_generation: env::var(STRICT_GENERATION_ENV_VAR).ok().and_then(|text| text.parse().ok()),
             pod_uid: env::var(POD_UID_ENV_VAR).ok(),
             served_ports: ServedPort::parse_list(&env::var(SERVED_PORTS_ENV_VAR).unwrap_or_default()),
         });

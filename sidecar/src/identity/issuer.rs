@@ -106,7 +106,8 @@ impl IssuerClient {
             max_response_bytes: MAX_RESPONSE_BYTES,
         };
         let remote =
-            RemoteEndpoint::new(url, Some(Arc::new(TlsClient::from_roots(roots)?)), Arc::clone(&self.dns));
+            RemoteEndpoint::new(url, Some(Arc::new(TlsClient::from_roots(roots)?)), Arc::clone(&self.dns))
+                .outside_mesh();
         let url = || remote.url().to_owned();
         let response = remote
             .send(spec)

@@ -101,8 +101,8 @@ impl ControlLoop {
                     self.handle_update(update).await?;
                     has_reloaded = true;
                 }
-                Some(request) = self.services.listeners.next_request() => {
-                    self.services.listeners.open_requested(request);
+                Some(event) = self.services.listeners.next_mesh_event() => {
+                    self.services.listeners.handle_mesh_event(event);
                 }
                 () = leave.cancelled(), if !leaving => {
                     leaving = true;

@@ -87,7 +87,7 @@ impl Services {
         let deps =
             FileManagerDeps { tls: tls.clone(), dns: dns.clone(), state_dir: state.clone(), allow_commands };
         let files = FileManager::start(deps, registry, &tasks.tracker, tasks.stop.clone());
-        let start_mesh = |options| Mesh::start(options, tls.identity(), &workers, registry);
+        let start_mesh = |options| Mesh::start(options, tls.identity(), &state, &workers, registry);
         let mesh = options.mesh.clone().map(start_mesh).transpose()?;
         let cluster = Arc::new(Cluster::default().with_identity(tls.identity().clone()));
         let discovery =
@@ -137,6 +137,7 @@ impl Services {
             if mesh.is_strict() {
                 self.identity.wait_for_certificate().await;
             }
+            mesh.wait_for_first_answers().await;
         }
         self.listeners.kv_service().wait_until_ready().await;
         let listeners = self.listeners.configured.names_awaiting_discovery();

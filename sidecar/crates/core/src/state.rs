@@ -27,6 +27,7 @@ const CONFIG_FILE: &str = "config.yaml";
 const FILE_MODE: u32 = 0o600;
 const MANAGED_FILES_LIST_FILE: &str = "files.json";
 const MESH_ACCESS_FILE: &str = "mesh-access.json";
+const MESH_LOOKUPS_FILE: &str = "mesh-lookups.jsonl";
 const TEMPLATE_KEYS_FILE: &str = "template-keys.json";
 const KV_CLOCK_FILE: &str = "kv.clock";
 const BACKEND_SET_FILE_PREFIX: &str = "set-";
@@ -79,6 +80,14 @@ impl StateDir {
 
     pub fn load_mesh_access(&self) -> Option<Vec<u8>> {
         self.load_file(MESH_ACCESS_FILE)
+    }
+
+    pub fn save_mesh_lookups(&self, bytes: &[u8]) {
+        self.save_file(MESH_LOOKUPS_FILE, bytes);
+    }
+
+    pub fn load_mesh_lookups(&self) -> Option<Vec<u8>> {
+        self.load_file(MESH_LOOKUPS_FILE)
     }
 
     pub(crate) fn save_backend_set(&self, key: &str, endpoints: &[Endpoint]) {

@@ -30,6 +30,8 @@ pub(super) struct RequestContext {
     pub(super) session_backend_id: Cell<Option<u64>>,
     /// Counts the request if no backend of a Service in the mesh could be chosen.
     pub(super) unsent_mesh_edge: Cell<Option<Arc<EdgeCounters>>>,
+    /// Whether the request matches none of the mesh's rules for its caller.
+    pub(super) is_mesh_denied: Cell<bool>,
     pub(super) attempts: Cell<u32>,
     pub(super) status: Cell<Option<u16>>,
     pub(super) grpc_status: Cell<Option<GrpcStatus>>,
@@ -52,6 +54,7 @@ impl RequestContext {
         self.backend.take();
         self.session_backend_id.set(None);
         self.unsent_mesh_edge.take();
+        self.is_mesh_denied.set(false);
         self.attempts.set(0);
         self.status.set(None);
         self.grpc_status.set(None);

@@ -152,6 +152,14 @@ impl Downstream {
         })
         .await;
     }
+
+    /// Returns `true` if the rest of the connection may be relayed as TCP, which the caller must then do.
+    #[cold]
+    pub(super) fn try_pass_through(&mut self) -> bool {
+        let peer = &self.context.peer;
+        peer.is_passed_through.set(peer.may_pass_through && self.stream.try_stop_parsing());
+        peer.is_passed_through.get()
+    }
 }
 
 impl Drop for Downstream {

@@ -2,6 +2,8 @@
 
 use std::net::Ipv4Addr;
 
+use crds::settings::{HttpMethod, MeshGrpcMethod, MeshRequestMatch, PathMatch};
+use percent_encoding::percent_decode;
 use sidecar_http_types::message::{BadRequest, RequestEdits, RequestHead, ResponseHead};
 
 pub use super::{
@@ -9,7 +11,7 @@ pub use super::{
     stream::http2::fuzzing::{h2_request, h2_response},
 };
 use super::{
-    filters::{forwarded_headers as forwarded, trace::TraceContext},
+    filters::{forwarded_headers as forwarded, mesh_access::MeshMatcher, trace::TraceContext},
     upstream::response_class::{MAX_INSPECTED_BODY_BYTES, ResponseClass},
 };
 
@@ -46,6 +48,32 @@ pub fn forwarded_lines(bytes: &[u8]) {
     let last = forwarded.fields.get_all("x-forwarded-for").last();
     let last = last.and_then(|value| value.rsplit(|byte| matches!(byte, b' ' | b',')).next());
     assert_eq!(last, Some(&b"127.0.0.1"[..]), "this proxy's entry must come last");
+}
+
+/// Checks that a request that the mesh's rules admit stays within them, even if its server decodes the path
+/// twice, takes backslashes for slashes, and drops path parameters.
+pub fn mesh_request(bytes: &[u8]) {
+    let mut head = RequestHead::default();
+    let Ok(Some(_)) = head.parse(bytes) else { return };
+    let path = Some(PathMatch { value: "/items".to_owned(), ..PathMatch::default() });
+    let grpc_method = Some(MeshGrpcMethod { service: "pay.Pay".to_owned(), method: None });
+    let matcher = MeshMatcher::new(&[
+        MeshRequestMatch { path, method: Some(HttpMethod::Get), grpc_method: None },
+        MeshRequestMatch { grpc_method, ..MeshRequestMatch::default() },
+    ]);
+    if !matcher.matches(&head) {
+        return;
+    }
+    let decode = |path: &[u8]| percent_decode(path).collect::<Vec<_>>();
+    let path = decode(&decode(head.path().split(|byte| *byte == b'?').next().unwrap_or_default()));
+    let segments = path.split(|byte| b"/\\".contains(byte));
+    let segments: Vec<_> =
+        segments.filter_map(|segment| segment.split(|byte| *byte == b';').next()).collect();
+    assert!(!segments.contains(&&b".."[..]));
+    assert!(matches!(
+        (head.method(), &segments[..]),
+        (b"GET", [b"", b"items", ..]) | (b"POST", [b"", b"pay.Pay", _])
+    ));
 }
 
 /// Checks that a backend receives exactly one trace context, with the ID that the sidecar logs.

@@ -1,17 +1,22 @@
 //! The client of a connection or request.
 
 use std::{
-    cell::OnceCell,
+    cell::{Cell, OnceCell},
     net::{IpAddr, SocketAddr},
     rc::Rc,
     sync::Arc,
+    time::Duration,
 };
 
 use sidecar_net::{
     HopChain, Stream,
-    mesh::Caller,
+    mesh::{Caller, RequestRules},
     tls::{CertificateNames, ClientAuthorization, ClientPolicyId},
 };
+
+/// The application's own idle timeout cannot close a caller's connection to the sidecar. This one outlasts those
+/// of common load balancers, so that they close first.
+const MAX_PLAINTEXT_IDLE_TIMEOUT: Duration = Duration::from_secs(65 * 60);
 
 /// The remote end of a downstream connection.
 #[derive(Debug, Default)]
@@ -21,7 +26,7 @@ pub struct DownstreamPeer {
     /// Identity from the client certificate that the TLS handshake verified.
     pub identity: Option<CertificateNames>,
     client_id: Option<Box<str>>,
-    /// The authenticated caller, if the connection arrived through a mesh tunnel.
+    /// The caller, if the connection arrived through the mesh.
     pub mesh_caller: Option<Arc<Caller>>,
     /// Tracks whether the client's certificate is still accepted after the listener's TLS settings change.
     pub cert_authorization: Rc<ClientAuthorization>,
@@ -29,6 +34,12 @@ pub struct DownstreamPeer {
     pub is_tls: bool,
     /// Listeners of this process that the connection has already traversed, for loop detection.
     pub traversed_listeners: Option<Arc<HopChain>>,
+    /// See [`sidecar_net::ConnectionPermit::may_pass_through`].
+    pub may_pass_through: bool,
+    /// Whether the rest of the connection is relayed as TCP.
+    pub is_passed_through: Cell<bool>,
+    /// Whether an HTTP/2 client has closed its connection, which cancels its requests.
+    pub has_disconnected: Cell<bool>,
     address_string: OnceCell<String>,
 }
 
@@ -59,7 +70,7 @@ impl DownstreamPeer {
             mesh_caller: stream.mesh_caller().cloned(),
             cert_authorization: ClientAuthorization::new(stream.peer_certificates(), policy),
             is_tls: stream.is_tls(),
-            address_string: OnceCell::new(),
+            ..Self::default()
         }
     }
 
@@ -68,8 +79,22 @@ impl DownstreamPeer {
     pub fn client_id(&self) -> Option<&str> {
         match &self.client_id {
             Some(id) if self.cert_authorization.is_client_cert_verification_enabled() => Some(id),
-            _ => Some(self.mesh_caller.as_ref()?.client_id()),
+            _ => self.mesh_caller.as_ref()?.client_id(),
         }
+    }
+
+    /// Returns the only requests that the mesh lets this client send, or `None` if it may send any.
+    #[inline]
+    pub fn request_rules(&self) -> Option<RequestRules> {
+        self.mesh_caller.as_ref()?.request_rules()
+    }
+
+    /// Returns how long the connection may stay open between requests.
+    #[inline]
+    pub fn idle_timeout(&self, configured: Duration) -> Duration {
+        let is_plaintext = self.may_pass_through
+            && self.mesh_caller.as_ref().is_some_and(|caller| caller.client_id().is_none());
+        if is_plaintext { configured.min(MAX_PLAINTEXT_IDLE_TIMEOUT) } else { configured }
     }
 
     pub fn as_original_client(&self) -> OriginalClient {

@@ -3,7 +3,6 @@
 
 use std::{collections::VecDeque, net::SocketAddr, sync::Arc};
 
-use crds::mesh::MeshCapture;
 use sidecar_core::{
     config::{
         AccessTracker, AccessVersion,
@@ -70,18 +69,17 @@ impl AccessUpdater {
             ConfigUpdate::Missing { origin: ConfigOrigin::Api, .. } => self.tracker.observe_api_failure(),
             ConfigUpdate::Missing { .. } => {}
         }
-        let Some(version) = self.tracker.current() else { return };
+        let Some(access) = self.tracker.enforced_access(self.mesh.options.strict_generation) else { return };
         // Save first, so that a crash cannot undo a revocation that has taken effect.
         if let Ok(bytes) = serde_json::to_vec(&self.tracker) {
             self.state_dir.save_mesh_access(&bytes);
         }
-        self.mesh.set_access(version.access.clone().unwrap_or_default());
+        self.mesh.set_access(access);
     }
 
     fn observe(&mut self, origin: ConfigOrigin, bytes: &[u8]) {
-        // The operator keeps the mesh while a filtered pod exists, so a version without one is out of date.
         if let Some(version) = AccessVersion::read(bytes, self.admin_address)
-            && (version.access.is_some() || self.mesh.options.capture != MeshCapture::Filtered)
+            && (version.access.is_some() || !self.mesh.options.needs_mesh_config())
         {
             self.tracker.observe(origin, version);
         }

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use crds::mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport};
+use crds::mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport, MeshCapture};
 use tokio::task::spawn_blocking;
 
 use super::MeshState;
@@ -41,6 +41,10 @@ impl SocketEntry {
 
 /// Returns one key for each connection that bypasses the sidecar.
 pub(super) async fn sample(state: &Arc<MeshState>) -> Vec<EdgeKey> {
+    // All connections of such a pod pass through the sidecar, which counts them exactly.
+    if state.options.capture == MeshCapture::Transparent {
+        return Vec::new();
+    }
     let state = Arc::clone(state);
     spawn_blocking(move || find_bypassed(&state, &read_sockets())).await.unwrap_or_default()
 }

@@ -1,10 +1,11 @@
-//! The mesh: balances and encrypts the calls to every Service in a directory, without a listener for each.
+//! The mesh: balances and encrypts the calls between pods, without a configured listener for each.
 //!
 //! [`outbound`] takes the application's connections and [`inbound`] takes the tunnels of other sidecars. Both
 //! relay a connection themselves or pass it to an ordinary listener, which the runtime opens on first use.
 
 mod access;
 mod bypass;
+mod destinations;
 mod directory;
 mod handles;
 mod inbound;
@@ -12,6 +13,7 @@ mod listeners;
 mod metrics;
 mod outbound;
 mod probes;
+mod saved_lookups;
 mod state;
 mod worker;
 
@@ -22,12 +24,14 @@ use std::{
     time::Duration,
 };
 
-use crds::{config, mesh::MeshCapture, names::MESH_REDIRECT_PORT};
+use crds::{config, names::MESH_REDIRECT_PORT, units::HttpUrl};
 use futures::future::join_all;
 use prometheus_client::registry::Registry;
-use sidecar_core::{config::source::ConfigUpdate, discovery::Discovery, state::StateDir};
+use sidecar_core::{config::source::ConfigUpdate, kubernetes::LookupStream, state::StateDir};
 use sidecar_net::{
-    BindError, ConnectionFeeder, FeederSocket, ListenSocket, Workers, mesh::EdgeTable, tls::WorkloadIdentity,
+    BindError, ConnectionFeeder, FeederSocket, ListenSocket, Workers,
+    mesh::{EdgeTable, Lookups},
+    tls::WorkloadIdentity,
 };
 use tokio::{
     sync::{Mutex, mpsc},
@@ -50,6 +54,7 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 /// The runtime's handle to the mesh. Dropping it closes all of the mesh's connections.
 pub struct Mesh {
     state: Arc<MeshState>,
+    identity: WorkloadIdentity,
     tunnel_socket: ListenSocket,
     outbound_queue: ListenSocket,
     redirect_sockets: Vec<FeederSocket>,
@@ -58,15 +63,24 @@ pub struct Mesh {
     tasks: Vec<AbortOnDropHandle<()>>,
 }
 
+pub enum MeshEvent {
+    ListenerNeeded(ListenerRequest),
+    /// The operator has reported a change to a Service, which may have a listener.
+    ServiceChanged,
+}
+
 impl Mesh {
     /// Binds the mesh's ports. Their connections wait until [`Self::apply`] has provided the directory.
     pub fn start(
         options: MeshOptions,
         identity: &WorkloadIdentity,
+        state_dir: &Arc<StateDir>,
         workers: &Workers,
         registry: &mut Registry,
     ) -> Result<Self, BindError> {
-        let (state, requests) = MeshState::new(options, identity);
+        let lookups = Arc::<Lookups>::default();
+        saved_lookups::restore(&lookups, state_dir);
+        let (state, requests) = MeshState::new(options, identity, Arc::clone(&lookups));
         metrics::register(registry, Arc::clone(&state.edges));
         let (tunnel_socket, queues) =
             ListenSocket::open("mesh", &state.options.tunnel_address.into(), workers)?;
@@ -77,12 +91,18 @@ impl Mesh {
             true => open_redirect_sockets(workers, &outbound_queue.feeder())?,
             false => Vec::new(),
         };
+        let mut tasks = vec![
+            tokio::spawn(monitor(Arc::clone(&state))),
+            tokio::spawn(saved_lookups::save_changes(lookups, Arc::clone(state_dir))),
+        ];
+        tasks.extend(state.destinations.clone().map(|destinations| tokio::spawn(destinations.run())));
         Ok(Self {
+            identity: identity.clone(),
             tunnel_socket,
             outbound_queue,
             redirect_sockets,
             requests: Mutex::new(requests),
-            tasks: vec![AbortOnDropHandle::new(tokio::spawn(monitor(Arc::clone(&state))))],
+            tasks: tasks.into_iter().map(AbortOnDropHandle::new).collect(),
             state,
         })
     }
@@ -111,25 +131,34 @@ impl Mesh {
 
     /// Applies a new directory. Without `config`, the pod's traffic is passed through and its tunnel stays
     /// open, because other sidecars never downgrade a pod.
-    pub fn apply(&self, config: Option<&config::Mesh>, discovery: &Discovery) {
-        // The operator keeps the mesh while such a pod exists, so this configuration is out of date.
-        if config.is_none() && self.state.options.capture == MeshCapture::Filtered {
+    pub fn apply(&self, config: Option<&config::Mesh>, operator: Option<&HttpUrl>) {
+        if config.is_none() && self.state.options.needs_mesh_config() {
             return;
         }
-        let config = Arc::new(config.cloned().unwrap_or_default());
-        let previous = self.state.directory();
-        let directory = Arc::new(Directory::new(config, self.state.options.capture, discovery, &previous));
-        self.state.set_directory(directory);
+        let operator = operator.filter(|_| config.is_some());
+        let mut stream = self.state.lookup_stream.write();
+        if stream.as_ref().map(|stream| &stream.url) != operator {
+            drop(stream.take());
+            *stream = operator.map(|url| {
+                LookupStream::start(url.clone(), self.identity.clone(), Arc::clone(&self.state.lookups))
+            });
+        }
+        drop(stream);
+        self.state.set_directory(Arc::new(Directory::new(Arc::new(config.cloned().unwrap_or_default()))));
     }
 
-    /// Waits until a connection needs a listener that is not open.
-    pub async fn next_request(&self) -> Option<ListenerRequest> {
-        self.requests.lock().await.recv().await
+    /// Waits until the mesh's listeners need the control loop.
+    pub async fn next_event(&self) -> Option<MeshEvent> {
+        let mut requests = self.requests.lock().await;
+        tokio::select! {
+            request = requests.recv() => request.map(MeshEvent::ListenerNeeded),
+            () = self.state.lookups.wait_for_service_change() => Some(MeshEvent::ServiceChanged),
+        }
     }
 
-    /// Returns `None` if the listener's Service port is not in the directory.
+    /// Returns `None` if the listener's Service port is no longer part of the mesh.
     pub fn listener_spec(&self, key: &ListenerKey) -> Option<ListenerSpec> {
-        ListenerSpec::new(key, &self.state.directory(), &self.state.edges)
+        ListenerSpec::new(key, &self.state)
     }
 
     pub fn handles(&self) -> &ListenerHandles {
@@ -170,7 +199,7 @@ async fn monitor(state: Arc<MeshState>) {
     let mut snapshot = ticker(EdgeTable::SNAPSHOT_INTERVAL);
     loop {
         tokio::select! {
-            _ = verify.tick() => state.server.verify_open_tunnels(),
+            _ = verify.tick() => inbound::verify_open_tunnels(&state),
             _ = snapshot.tick() => state.edges.take_snapshot(bypass::sample(&state).await),
         }
     }

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use crds::{
-    config::{HttpListener, Site, TcpListener, WeightedSource},
-    mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport},
+    config::{HttpListener, MeshPort, Site, TcpListener, WeightedSource},
+    mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport, lookup::LookupAnswer},
     units::Duration,
 };
 use sidecar_core::{
@@ -13,32 +13,35 @@ use sidecar_core::{
     config::ValidatedListener,
     discovery::{BackendSetReceiver, Discovery},
 };
-use sidecar_net::mesh::{EdgeCounters, EdgeTable};
+use sidecar_net::mesh::{EdgeCounters, Subscription};
 use tokio::sync::watch;
 
-use super::{directory::Directory, handles::ListenerKey};
+use super::{MeshState, directory::ServicePort, handles::ListenerKey};
 
 /// Covers the TLS handshake and the other sidecar's connection to its application.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Replaces the timeouts that a direct connection does not have. TCP keepalive detects dead peers.
 pub const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// A listener of the mesh, as the current directory defines it.
+/// A listener of the mesh, as the directory or the operator currently defines it.
 pub struct ListenerSpec {
     key: ListenerKey,
+    /// Keeps a Service that is not in the directory up to date.
+    _subscription: Option<Subscription>,
     pub config: ValidatedListener,
     /// Counts the requests that an outbound HTTP listener sends to no backend.
     pub unsent_edge: Option<Arc<EdgeCounters>>,
 }
 
 impl ListenerSpec {
-    pub(super) fn new(key: &ListenerKey, directory: &Directory, edges: &EdgeTable) -> Option<Self> {
+    pub(super) fn new(key: &ListenerKey, state: &MeshState) -> Option<Self> {
         let name = key.to_string();
         let mut unsent_edge = None;
+        let mut subscription = None;
         let config = match key {
             ListenerKey::Http(target) => {
-                let port = directory.port(&target.service, target.port)?;
-                unsent_edge = Some(edges.get(EdgeKey {
+                let port = find_port(state, target, &mut subscription)?;
+                unsent_edge = Some(state.edges.get(EdgeKey {
                     direction: Direction::Outbound,
                     peer: String::new(),
                     service: target.service.to_string(),
@@ -50,7 +53,7 @@ impl ListenerSpec {
                 with_http_defaults(HttpListener { routes: port.routes.clone(), ..listener })
             }
             ListenerKey::Tcp(target) => {
-                let port = directory.port(&target.service, target.port)?;
+                let port = find_port(state, target, &mut subscription)?;
                 with_tcp_defaults(TcpListener::new(name, port.port, port.backends.clone()))
             }
             ListenerKey::Inbound(application) => {
@@ -58,7 +61,7 @@ impl ListenerSpec {
                 with_http_defaults(HttpListener::new(name, application.port(), sites))
             }
         };
-        Some(Self { key: key.clone(), config, unsent_edge })
+        Some(Self { key: key.clone(), _subscription: subscription, config, unsent_edge })
     }
 
     /// Returns the backends of one of the listener's sites. The application is reached without a tunnel.
@@ -73,6 +76,20 @@ impl ListenerSpec {
                 watch::Sender::new(Arc::new(set)).subscribe()
             }
         }
+    }
+}
+
+fn find_port(
+    state: &MeshState,
+    target: &ServicePort,
+    subscription: &mut Option<Subscription>,
+) -> Option<MeshPort> {
+    if let Some(port) = state.directory().port(&target.service, target.port) {
+        return Some(port.clone());
+    }
+    match subscription.insert(state.lookups.subscribe_to_service(&target.service)?).borrow().answer()? {
+        LookupAnswer::Service(record) => record.service.port(target.port).cloned(),
+        _ => None,
     }
 }
 

@@ -21,12 +21,12 @@ crds::metrics! {
     pub const DESCRIPTORS;
     REQUESTS: Counter = "sidecar_mesh_requests", LABELS,
         "HTTP requests and TCP connections of the mesh, counted by both the caller and the callee",
-        "To find plaintext: any `transport` other than `Tls` and `NoBackend`";
+        "To find plaintext: any `transport` other than `Tls`, `NoBackend` and `Rejected`";
     FAILURES: Counter = "sidecar_mesh_failures", LABELS,
         "Requests that the mesh rejected or that ended with a server error or without a response, and connections that could not be opened",
         "Always: divide by `sidecar_mesh_requests_total` for the error rate";
     DENIED: Counter = "sidecar_mesh_denied", LABELS,
-        "Calls that `mesh.allow` does not admit; only the callee counts those that Permissive mode served",
+        "Calls that `mesh.allow` and `mesh.open` do not admit; only the callee counts those that Permissive mode served or that a rule with `requests` denied",
         "Before switching to Strict mode, which rejects these calls";
     OPEN_CONNECTIONS: Gauge = "sidecar_mesh_open_connections", LABELS,
         "Open tunnels and plaintext TCP connections",

@@ -1,27 +1,32 @@
-//! Serves the application's connections: balances those to a Service, tunnels those to a pod of a headless
-//! Service, and passes all others through.
+//! Serves the application's connections: balances those to a Service, tunnels those to a meshed pod,
+//! and passes all others through.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use crds::{config::MeshProtocol, names::MESH_REDIRECT_PORT};
+use crds::{
+    config::MeshProtocol,
+    mesh::lookup::{LookupAnswer, LookupKey},
+    names::MESH_REDIRECT_PORT,
+};
 use sidecar_l4_proxy::relay;
 use sidecar_net::{
-    AcceptedConnection, AsyncTcpStream, ConnectTarget, ConnectionPermit, Keepalive, Socket, Stream, connect,
+    AcceptedConnection, AsyncTcpStream, ConnectionPermit, Keepalive, Socket, Stream,
     mesh::{
-        OpenEdgeGuard,
+        Lookup, OpenEdgeGuard, TunnelTarget,
         detect::{Detection, detect},
     },
 };
 use tokio::sync::oneshot;
 
-use super::{
-    MeshState,
-    directory::{Directory, ServicePort},
-    handles::ListenerKey,
-};
+use super::{MeshState, directory::ServicePort, handles::ListenerKey};
 
 /// The application already counts as connected, so its own connect timeout cannot apply.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+enum Destination {
+    Service(ServicePort, MeshProtocol),
+    Address(Lookup),
+}
 
 pub(super) async fn serve(state: Arc<MeshState>, accepted: AcceptedConnection) {
     let Ok((Socket::Tcp(client), permit)) = accepted.register() else { return };
@@ -29,13 +34,14 @@ pub(super) async fn serve(state: Arc<MeshState>, accepted: AcceptedConnection) {
         Ok(destination) => destination,
         Err(error) => return reset(client.into(), &error),
     };
-    let directory = state.directory();
-    if let Some((target, protocol)) = directory.find_service(destination).cloned() {
-        drop(directory);
-        return Box::pin(balance(&state, target, protocol, client, permit)).await;
-    }
+    let lookup = match Box::pin(resolve(&state, destination)).await {
+        Destination::Service(target, protocol) => {
+            return Box::pin(balance(&state, target, protocol, client, permit)).await;
+        }
+        Destination::Address(lookup) => lookup,
+    };
     let connected = tokio::select! {
-        connected = Box::pin(connect_to(&state, directory, destination, &client)) => connected,
+        connected = Box::pin(connect_to(&state, lookup, destination, &client)) => connected,
         () = client.wait_for_error() => return,
     };
     match connected {
@@ -56,6 +62,29 @@ fn find_destination(client: &AsyncTcpStream) -> io::Result<SocketAddr> {
     }
 }
 
+/// Finds an address in the directory, or else asks the operator.
+async fn resolve(state: &MeshState, mut address: SocketAddr) -> Destination {
+    if let Some((target, protocol)) = state.directory().find_service(address).cloned() {
+        return Destination::Service(target, protocol);
+    }
+    let lookup = state.lookups.get_address(address.ip()).await;
+    let mut service = lookup.clone();
+    if lookup.answer() == Some(&LookupAnswer::Node)
+        && let Some(LookupAnswer::ServiceAddress(behind)) =
+            state.lookups.get(LookupKey::NodePort(address.port())).await.answer()
+    {
+        address = *behind;
+        service = state.lookups.get_address(address.ip()).await;
+    }
+    if let Some(LookupAnswer::Service(record)) = service.answer()
+        && let Some(port) = record.service.port(address.port())
+    {
+        let target = ServicePort { service: record.service.qualified_name().into(), port: port.port };
+        return Destination::Service(target, port.protocol);
+    }
+    Destination::Address(lookup)
+}
+
 async fn resolve_protocol(protocol: MeshProtocol, client: &AsyncTcpStream) -> Detection {
     match protocol {
         MeshProtocol::Detect => detect(client).await,
@@ -71,8 +100,9 @@ async fn balance(
     target: ServicePort,
     protocol: MeshProtocol,
     client: AsyncTcpStream,
-    permit: ConnectionPermit,
+    mut permit: ConnectionPermit,
 ) {
+    permit.may_pass_through = protocol == MeshProtocol::Detect;
     let detection = resolve_protocol(protocol, &client).await;
     let (http_return, returned) = oneshot::channel();
     let http_return = (detection == Detection::Undecided).then_some(http_return);
@@ -96,7 +126,7 @@ async fn feed(state: &MeshState, key: &ListenerKey, connection: AcceptedConnecti
 /// Connects to an address that is not a Service's. Also returns a guard that counts the connection as open.
 async fn connect_to(
     state: &MeshState,
-    directory: Arc<Directory>,
+    lookup: Lookup,
     destination: SocketAddr,
     client: &AsyncTcpStream,
 ) -> io::Result<(Stream, Option<OpenEdgeGuard>)> {
@@ -104,24 +134,41 @@ async fn connect_to(
         // This is the sidecar's own address for a captured name, so connecting to it would loop.
         return Err(io::Error::other("the Service has just left the mesh"));
     }
-    let pod = match state.options.is_sidecar_port(destination.port()) {
-        true => None,
-        false => directory.find_pod(destination, &state.client).await,
-    };
-    let (server, open) = match pod {
-        Some((peer, protocol)) => {
-            let is_http = resolve_protocol(protocol, client).await == Detection::Http;
-            let socket = peer.connect_for_relay(is_http, CONNECT_TIMEOUT).await?;
-            let open = peer.track_plaintext(&socket);
-            (socket.into(), open)
+    let mut target = TunnelTarget::for_address(destination);
+    let (mut is_http, mut other_ip) = (false, None);
+    match (lookup.answer(), &state.destinations) {
+        (Some(LookupAnswer::Pod(pod)), _) if !pod.is_excluded => {
+            is_http = resolve_protocol(pod.protocol(destination.port()), client).await == Detection::Http;
+            other_ip = pod.ips.iter().copied().find(|ip| lookup.is_current && *ip != destination.ip());
         }
-        None => {
-            (connect(ConnectTarget::new(&destination.into(), None), &[], &[], CONNECT_TIMEOUT).await?, None)
+        (Some(LookupAnswer::UnmeshedPod(service)), _) => target.service = service.as_str().into(),
+        (Some(LookupAnswer::Unknown), Some(destinations)) => destinations.add_direct(destination),
+        _ => {}
+    }
+    match (dial(state, target, is_http).await, other_ip) {
+        // Had its `connect()` failed, the application would now try the pod's address of the other IP family.
+        (Err(error), Some(ip)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            dial(state, TunnelTarget::for_address((ip, destination.port()).into()), is_http).await
         }
-    };
+        (result, _) => result,
+    }
+}
+
+async fn dial(
+    state: &MeshState,
+    target: TunnelTarget,
+    is_http: bool,
+) -> io::Result<(Stream, Option<OpenEdgeGuard>)> {
+    let peer = state.peers.get(target);
+    let socket = peer.connect_for_relay(is_http, CONNECT_TIMEOUT).await.inspect_err(|error| {
+        if let (io::ErrorKind::ConnectionRefused, Some(destinations)) = (error.kind(), &state.destinations) {
+            destinations.add_closed_port(Arc::clone(&peer));
+        }
+    })?;
     // The application's own keepalive probes reach only the sidecar.
-    Stream::socket(&server).enable_keepalive(&Keepalive::default())?;
-    Ok((server, open))
+    socket.enable_keepalive(&Keepalive::default())?;
+    let open = peer.track_plaintext(&socket);
+    Ok((socket.into(), open))
 }
 
 fn reset(mut client: Stream, error: &io::Error) {

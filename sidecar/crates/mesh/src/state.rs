@@ -3,30 +3,43 @@
 use std::{
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use crds::{
     config::{MeshAccess, MeshProtocol},
-    mesh::{MeshCapture, MeshReport, ServedPort},
+    mesh::{
+        MeshCapture, MeshReport, ServedPort,
+        lookup::{LookupAnswer, LookupKey},
+    },
     names::{ADMIN_PORT, MESH_REDIRECT_PORT},
     settings::MeshMode,
 };
+use futures::future::OptionFuture;
 use parking_lot::RwLock;
+use sidecar_core::kubernetes::LookupStream;
 use sidecar_net::{
     ConnectionFeeder, ListenerEndpoint,
     limits::LogThrottle,
-    mesh::{EdgeTable, TunnelClient, TunnelServer},
+    mesh::{AddressPeers, EdgeTable, LocalPod, Lookups, Subscription, TunnelClient, TunnelServer},
+    pod_ip,
     tls::WorkloadIdentity,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
 
 use super::{
+    destinations::KernelDestinations,
     directory::Directory,
     handles::{ListenerHandles, ListenerRequest},
 };
+
+const MISSING_RULES: &str =
+    "the mesh's kernel rules are missing, so connections may bypass the sidecar; recreate the pod";
 
 /// The mesh settings that are fixed for the life of the pod.
 #[derive(Debug, Clone)]
@@ -37,12 +50,25 @@ pub struct MeshOptions {
     pub admin_port: u16,
     pub pod_uid: Option<String>,
     pub served_ports: Vec<ServedPort>,
+    pub port_names: Vec<(String, u16)>,
+    /// The namespace and name of the pod's ServiceAccount, for the rules while there is no certificate.
+    pub account: Option<(String, String)>,
+    /// The generation of the policy, if that was Strict when the pod was admitted.
+    pub strict_generation: Option<i64>,
 }
 
 /// The current directory, the tunnels and the traffic counters.
 pub struct MeshState {
     pub(super) options: MeshOptions,
     pub(super) client: Arc<TunnelClient>,
+    pub(super) peers: Arc<AddressPeers>,
+    pub(super) lookups: Arc<Lookups>,
+    pub(super) lookup_stream: RwLock<Option<LookupStream>>,
+    /// `None` unless the pod has the kernel rules of [`MeshCapture::Transparent`].
+    pub(super) destinations: Option<Arc<KernelDestinations>>,
+    own_record: Option<Subscription>,
+    /// When startup began to wait for the operator's first answers.
+    startup_wait_began: OnceLock<Instant>,
     pub(super) server: TunnelServer,
     pub(super) edges: Arc<EdgeTable>,
     pub(super) handles: ListenerHandles,
@@ -66,6 +92,12 @@ pub struct WrittenListener {
 }
 
 impl MeshOptions {
+    /// Returns `true` if the operator keeps the mesh for as long as this pod exists, so that a configuration
+    /// without one is out of date.
+    pub(super) fn needs_mesh_config(&self) -> bool {
+        matches!(self.capture, MeshCapture::Transparent | MeshCapture::Filtered)
+    }
+
     /// Returns `true` for the sidecar's own ports, to which no tunnel leads.
     pub(super) fn is_sidecar_port(&self, port: u16) -> bool {
         (ADMIN_PORT..=MESH_REDIRECT_PORT).contains(&port)
@@ -78,14 +110,33 @@ impl MeshState {
     pub(super) fn new(
         options: MeshOptions,
         identity: &WorkloadIdentity,
+        lookups: Arc<Lookups>,
     ) -> (Arc<Self>, mpsc::Receiver<ListenerRequest>) {
         let edges = Arc::<EdgeTable>::default();
-        let client = TunnelClient::new(identity.clone(), options.tunnel_address.port(), Arc::clone(&edges));
+        let client = TunnelClient::new(
+            identity.clone(),
+            options.tunnel_address.port(),
+            Arc::clone(&edges),
+            Arc::clone(&lookups),
+        );
+        let client = Arc::new(client);
+        let destinations = (options.capture == MeshCapture::Transparent)
+            .then(|| KernelDestinations::new(Arc::clone(&lookups)));
+        if let Some(Err(error)) = &destinations {
+            tracing::error!(%error, "{MISSING_RULES}");
+        }
         let (handles, requests) = ListenerHandles::new();
+        let pod = LocalPod { account: options.account.clone(), port_names: options.port_names.clone() };
         let state = Self {
             options,
-            client: Arc::new(client),
-            server: TunnelServer::new(identity.clone(), Arc::clone(&edges)),
+            peers: AddressPeers::install(Arc::clone(&client)),
+            client,
+            own_record: pod_ip().map(|ip| lookups.subscribe(LookupKey::Address(ip))),
+            lookups,
+            lookup_stream: RwLock::default(),
+            destinations: destinations.and_then(Result::ok),
+            startup_wait_began: OnceLock::new(),
+            server: TunnelServer::new(identity.clone(), pod, Arc::clone(&edges)),
             edges,
             handles,
             written_listeners: RwLock::default(),
@@ -122,7 +173,11 @@ impl MeshState {
     pub fn problems(&self) -> Vec<String> {
         match &*self.directory.borrow() {
             Some(directory) => {
-                let mut problems = directory.problems();
+                let mut problems =
+                    Vec::from_iter(self.lookup_stream.read().as_ref().and_then(LookupStream::problem));
+                if self.options.capture == MeshCapture::Transparent && self.destinations.is_none() {
+                    problems.push(MISSING_RULES.to_owned());
+                }
                 if directory.config.access != *self.access.read() {
                     problems.push(
                         "only the mesh's mode and access rules are up to date; see the log for the cause"
@@ -165,16 +220,40 @@ impl MeshState {
         let _ = self.directory.subscribe().wait_for(Option::is_some).await;
     }
 
+    /// Waits briefly for the answers that the application's first connections depend on.
+    pub async fn wait_for_first_answers(&self) {
+        if let Some(destinations) = &self.destinations
+            && self.lookups.is_enabled()
+            && self.server.account().is_some()
+        {
+            destinations.wait_for_empty_services(*self.startup_wait_began.get_or_init(Instant::now)).await;
+        }
+    }
+
+    /// Returns `true` if the kernel lets the sidecar connect to the application from a caller's address.
+    pub fn keeps_caller_address(&self) -> bool {
+        self.destinations.is_some()
+    }
+
     /// Returns the protocol of a container port. Callers choose the Service, so the port is HTTP if any of the
     /// pod's Services says so, and opaque only if all of them do.
     pub(super) fn declared_protocol(&self, port: u16) -> MeshProtocol {
-        let Some(account) = self.server.account() else { return MeshProtocol::Detect };
+        let namespace = self.server.account().map(|account| account.namespace);
+        let namespace = namespace.or_else(|| Some(self.options.account.clone()?.0)).unwrap_or_default();
         let directory = self.directory();
         let served = self.options.served_ports.iter().filter(|served| served.container_port == port);
         let protocols = served.map(|served| {
-            let service = format!("{}/{}", account.namespace, served.service);
+            let service = format!("{namespace}/{}", served.service);
             directory.port(&service, served.service_port).map_or(MeshProtocol::Detect, |port| port.protocol)
         });
+        // The operator also knows the Services that are newer than the pod, or have no selector.
+        let protocols =
+            protocols.chain(self.own_record.as_ref().and_then(|own| match own.borrow().answer()? {
+                LookupAnswer::Pod(pod) if self.options.pod_uid.as_ref() == Some(&pod.uid) => {
+                    Some(pod.protocol(port))
+                }
+                _ => None,
+            }));
         let precedence = |protocol: &MeshProtocol| match protocol {
             MeshProtocol::Opaque => 0,
             MeshProtocol::Detect => 1,
@@ -185,7 +264,13 @@ impl MeshState {
 
     pub(super) async fn wait_until_declared_http(&self, port: u16) {
         let mut directory = self.directory.subscribe();
-        while self.declared_protocol(port) != MeshProtocol::Http && directory.changed().await.is_ok() {}
+        let mut own_record = self.own_record.clone();
+        while self.declared_protocol(port) != MeshProtocol::Http {
+            tokio::select! {
+                _ = directory.changed() => {}
+                Some(Ok(())) = OptionFuture::from(own_record.as_mut().map(Subscription::changed)) => {}
+            }
+        }
     }
 
     pub(super) fn connection_count(&self) -> usize {

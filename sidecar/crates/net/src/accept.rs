@@ -64,6 +64,9 @@ pub type HttpReturn = oneshot::Sender<AcceptedConnection>;
 pub struct ConnectionPermit {
     /// The listeners of this process that the connection has already passed through, if any.
     pub hops: Option<Arc<HopChain>>,
+    /// Whether the mesh lets an HTTP listener relay the connection as TCP, from the first message that it cannot
+    /// forward unchanged.
+    pub may_pass_through: bool,
     worker_index: usize,
     _count_guard: ConnectionCountGuard,
     _permit: OwnedSemaphorePermit,
@@ -151,6 +154,7 @@ impl Acceptor {
         };
         let slot = ConnectionPermit {
             hops: None,
+            may_pass_through: false,
             worker_index: worker.index(),
             _count_guard: worker.track_connection(),
             _permit: permit,

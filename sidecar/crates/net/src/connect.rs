@@ -1,7 +1,7 @@
 //! Outbound connections over TCP or Unix sockets, with optional TLS. If a server has several addresses, the
 //! first one to accept is used.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use crds::{mesh::EdgeProtocol, units::Address};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -15,9 +15,9 @@ use tokio::{
 
 use super::{
     HopChain, Socket as Connected, Stream,
-    connect_tcp::connect_tcp,
-    hop_chain::ConnectionSource,
-    mesh::{TunnelCall, TunnelProtocol, TunnelRoute},
+    connect_tcp::{TcpOptions, connect_tcp},
+    hop_chain::{ConnectionSource, is_local_listener},
+    mesh::{AddressPeers, CallOutcome, TunnelCall, TunnelProtocol, TunnelRoute, TunnelTarget},
     tls::TlsPeer,
 };
 
@@ -44,6 +44,9 @@ pub struct ConnectTarget<'a> {
     pub hops: Option<&'a Arc<HopChain>>,
     /// Set if the server may have to be reached through a mesh tunnel.
     pub tunnel: Option<TunnelRoute<'a>>,
+    /// The source address that a server on this pod's IP sees. Set it only if the pod has the mesh's inbound
+    /// rules, because the connection would otherwise go to that address.
+    pub as_caller: Option<IpAddr>,
 }
 
 impl<'a> ConnectTarget<'a> {
@@ -57,7 +60,14 @@ impl<'a> ConnectTarget<'a> {
             host: None,
             hops: None,
             tunnel: None,
+            as_caller: None,
         }
+    }
+
+    /// Connects from the IP address of a caller of the mesh, unless the server is a listener of this process.
+    /// Loop detection recognizes those connections by their real source.
+    pub fn on_behalf_of(self, caller: Option<IpAddr>) -> Self {
+        Self { as_caller: caller.filter(|_| !is_local_listener(self.address, false)), ..self }
     }
 
     /// Keeps the connection out of the mesh's statistics.
@@ -88,7 +98,7 @@ pub async fn connect(
     let connect_directly = || async {
         let connecting = async {
             match target.alternate_addresses {
-                [] => connect_address(target.address, target.hops, false).await,
+                [] => connect_address(target.address, target, false).await,
                 _ => connect_any(target, false).await,
             }
         };
@@ -117,6 +127,23 @@ pub async fn connect(
     }
 }
 
+/// Like [`connect`], for the sidecar's own requests. They take a tunnel if both ends are in a mesh.
+pub async fn connect_via_mesh(
+    target: ConnectTarget<'_>,
+    alpn: &[&[u8]],
+    limit: Duration,
+) -> io::Result<Stream> {
+    let peer = AddressPeers::installed().zip(target.address.ip());
+    let peer = peer.map(|(peers, address)| peers.get(TunnelTarget::for_address(address)));
+    let protocol = EdgeProtocol::Tcp;
+    let tunnel = peer.as_ref().map(|peer| TunnelRoute { peer, protocol, is_health_check: false });
+    let result = connect(ConnectTarget { tunnel, ..target }, alpn, &[], limit).await;
+    if let Some(peer) = peer {
+        peer.record(protocol, &CallOutcome { has_failed: result.is_err(), ..CallOutcome::default() });
+    }
+    result
+}
+
 /// Checks whether a server is listening, without completing the TCP handshake: the SYN-ACK is answered with a
 /// reset. The application never sees a connection, which matters because databases count aborted connections
 /// as errors.
@@ -133,18 +160,21 @@ pub async fn probe_half_open(target: ConnectTarget<'_>, limit: Duration) -> io::
     };
     match socket {
         Connected::Tcp(stream) => SockRef::from(&stream).set_linger(Some(Duration::ZERO)),
-        Connected::Unix(_) | Connected::Tunnel(_) => Ok(()),
+        Connected::Unix(_) | Connected::Tunnel(_) | Connected::Plaintext(_) => Ok(()),
     }
 }
 
 /// Connects to one address. `probe_only` means that no data will be sent.
 async fn connect_address(
     address: &Address,
-    hops: Option<&Arc<HopChain>>,
+    target: ConnectTarget<'_>,
     probe_only: bool,
 ) -> io::Result<Connected> {
+    let ConnectTarget { hops, as_caller, .. } = target;
     match address {
-        Address::Ip(ip) => connect_tcp(address, *ip, hops, probe_only).await.map(Connected::Tcp),
+        Address::Ip(ip) => {
+            connect_tcp(*ip, TcpOptions { hops, delays_ack: probe_only, as_caller }).await.map(Connected::Tcp)
+        }
         Address::Unix(path) => connect_unix(address, path, hops).await.map(Connected::Unix),
     }
 }
@@ -154,7 +184,7 @@ async fn connect_address(
 async fn connect_any(target: ConnectTarget<'_>, probe_only: bool) -> io::Result<Connected> {
     let mut remaining = target.alternate_addresses.iter();
     let mut attempts = FuturesUnordered::new();
-    attempts.push(connect_address(target.address, target.hops, probe_only));
+    attempts.push(connect_address(target.address, target, probe_only));
     loop {
         let last_error = tokio::select! {
             biased;
@@ -165,7 +195,7 @@ async fn connect_any(target: ConnectTarget<'_>, probe_only: bool) -> io::Result<
             () = sleep(CONNECTION_ATTEMPT_DELAY), if remaining.len() > 0 => None,
         };
         match (remaining.next(), last_error) {
-            (Some(next), _) => attempts.push(connect_address(next, target.hops, probe_only)),
+            (Some(next), _) => attempts.push(connect_address(next, target, probe_only)),
             (None, Some(error)) if attempts.is_empty() => return Err(error),
             (None, _) => {}
         }

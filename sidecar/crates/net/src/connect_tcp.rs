@@ -1,41 +1,80 @@
 //! Opens one TCP connection.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
-use crds::units::Address;
+use crds::{mesh::kernel::SocketPriority, units::Address};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::{AsyncTcpStream, HopChain, hop_chain::ConnectionSource};
+use super::{
+    AsyncTcpStream, HopChain, Keepalive, hop_chain::ConnectionSource, local_address::source_address_for,
+};
 
-pub(crate) async fn connect_tcp(
-    address: &Address,
-    ip: SocketAddr,
-    hops: Option<&Arc<HopChain>>,
-    probe_only: bool,
-) -> io::Result<AsyncTcpStream> {
+/// The kernel rules reset a connection as a caller if its ports collide with a real connection to that caller.
+const MAX_COLLISION_RETRIES: usize = 2;
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct TcpOptions<'a> {
+    pub(crate) hops: Option<&'a Arc<HopChain>>,
+    /// Holds back the last ACK of the handshake, so that the server accepts the connection only together with
+    /// its first bytes, or never if it is reset.
+    pub(crate) delays_ack: bool,
+    /// The source address that a server on this pod's IP sees.
+    pub(crate) as_caller: Option<IpAddr>,
+}
+
+pub(crate) async fn connect_tcp(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<AsyncTcpStream> {
+    let caller = options.as_caller.map(|caller| caller.to_canonical());
+    let as_caller = caller.filter(|caller| *caller != ip.ip() && caller.is_ipv4() == ip.is_ipv4());
+    let mut retries = if as_caller.is_some() { MAX_COLLISION_RETRIES } else { 0 };
+    loop {
+        match connect_once(ip, TcpOptions { as_caller, ..options }).await {
+            Err(error) if retries > 0 && error.kind() == io::ErrorKind::ConnectionRefused => retries -= 1,
+            result => return result,
+        }
+    }
+}
+
+async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<AsyncTcpStream> {
     let kind = Type::STREAM.nonblocking();
     let socket = Socket::new(Domain::for_address(ip), kind, Some(Protocol::TCP))?;
-    if probe_only {
-        // Delay the final ACK of the TCP handshake, so that the probe can reset the connection before the
-        // server's application accepts it.
+    socket.set_tcp_nodelay(true)?;
+    if options.delays_ack {
         socket.set_tcp_quickack(false)?;
-    } else {
-        socket.set_tcp_nodelay(true)?;
     }
-    let connect = || AsyncTcpStream::start_connect(&socket, ip);
-    let registration = match hops {
+    let destination = match options.as_caller {
+        Some(caller) => {
+            // The kernel rules swap the two addresses.
+            socket.set_priority(SocketPriority::AsCaller as u32)?;
+            // Binding reserves a port for all destinations, so leave the choice to the route where it is right.
+            if source_address_for((caller, ip.port()).into()) != Some(ip.ip()) {
+                socket.bind(&SocketAddr::new(ip.ip(), 0).into())?;
+            }
+            SocketAddr::new(caller, ip.port())
+        }
+        None => ip,
+    };
+    let connect = || AsyncTcpStream::start_connect(&socket, destination);
+    let registration = match options.hops {
         None => connect().map(|()| None)?,
         Some(hops) => {
             let source = || {
                 let local = socket.local_addr()?.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
                 Ok(ConnectionSource::tcp(local, ip.port()))
             };
-            Some(hops.connect(address, connect, source)?)
+            Some(hops.connect(&Address::from(ip), connect, source)?)
         }
     };
     let connected = AsyncTcpStream::finish_connect(socket).await?;
     if let Some(registration) = registration {
         registration.keep_registered();
+    }
+    if options.as_caller.is_some() {
+        // Connection tracking forgets a silent half-closed connection after a minute.
+        Keepalive::default().enable(&connected)?;
     }
     Ok(connected)
 }

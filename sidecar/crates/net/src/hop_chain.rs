@@ -191,7 +191,7 @@ impl Drop for SourceRegistrationGuard {
     }
 }
 
-fn is_local_listener(address: &Address, is_udp: bool) -> bool {
+pub(super) fn is_local_listener(address: &Address, is_udp: bool) -> bool {
     let listeners = LISTENERS.read();
     let mut open = listeners.iter().filter_map(Weak::upgrade);
     open.any(|chain| chain.listener.is_udp == is_udp && chain.listener.is_reachable_at(address))

@@ -34,7 +34,7 @@ mod workers;
 
 pub use accept::{AcceptedConnection, ConnectionPermit, HttpReturn, maybe_accept_tls};
 pub use alpn::{NegotiatedProtocol, alpn_protocols, negotiated_protocol};
-pub use connect::{ConnectTarget, connect, probe_half_open};
+pub use connect::{ConnectTarget, connect, connect_via_mesh, probe_half_open};
 pub use deadline_timer::DeadlineTimer;
 pub use endpoint::ListenerEndpoint;
 pub use fd_limit::{FdPermit, FdQuota, max_descriptors, raise as raise_descriptor_limit};

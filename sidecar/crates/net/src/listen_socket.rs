@@ -211,7 +211,7 @@ mod tests {
         let (socket, _) = queue.queue.recv().await.unwrap().register().unwrap();
         match socket {
             Socket::Tcp(socket) => socket,
-            Socket::Unix(_) | Socket::Tunnel(_) => panic!("not TCP"),
+            _ => panic!("not TCP"),
         }
     }
 

@@ -41,7 +41,7 @@ pub fn is_local_address(address: IpAddr) -> bool {
 }
 
 /// Returns the source address that the kernel picks for packets to `target`.
-fn source_address_for(target: SocketAddr) -> Option<IpAddr> {
+pub(crate) fn source_address_for(target: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;

@@ -26,7 +26,7 @@ use tokio_rustls::{client, server};
 
 use super::{
     AsyncTcpStream, Keepalive,
-    mesh::{Caller, Tunnel},
+    mesh::{Caller, PlaintextConnection, Tunnel},
     options,
     tls::CertificateNames,
     tls_session::TlsSession,
@@ -50,6 +50,8 @@ pub enum Socket {
     Unix(UnixStream),
     /// A tunnel to or from another sidecar of the mesh. Protocols treat it like a plaintext TCP connection.
     Tunnel(Box<Tunnel>),
+    /// A TCP connection that was redirected to the mesh, from a caller without an identity.
+    Plaintext(Box<PlaintextConnection>),
 }
 
 /// The socket that the kernel knows, which for a tunnel is its TCP connection.
@@ -63,6 +65,7 @@ impl Stream {
     pub fn as_tcp(&self) -> Option<&AsyncTcpStream> {
         match self {
             Self::Plain(Socket::Tcp(stream)) => Some(stream),
+            Self::Plain(Socket::Plaintext(connection)) => connection.as_tcp(),
             _ => None,
         }
     }
@@ -85,9 +88,9 @@ impl Stream {
         matches!(self, Self::Tls(_) | Self::Plain(Socket::Tunnel(_)))
     }
 
-    /// Returns the authenticated caller if the connection arrived through a mesh tunnel.
+    /// Returns the caller if the connection arrived through the mesh.
     pub fn mesh_caller(&self) -> Option<&Arc<Caller>> {
-        self.socket().as_tunnel()?.caller()
+        self.socket().mesh_caller()
     }
 
     /// Returns the peer's address, or `None` for a Unix socket.
@@ -120,7 +123,7 @@ impl Stream {
     /// Returns the name of the client for logs, from its certificate or else from its mesh tunnel.
     pub fn client_id(&self) -> Option<Box<str>> {
         let from_certificate = self.peer_identity().and_then(|identity| identity.client_id());
-        from_certificate.or_else(|| Some(self.mesh_caller()?.client_id().into()))
+        from_certificate.or_else(|| Some(self.mesh_caller()?.client_id()?.into()))
     }
 
     /// Returns the peer's certificate chain, which may be empty, or `None` without TLS.
@@ -190,6 +193,14 @@ impl Socket {
     pub fn as_tunnel(&self) -> Option<&Tunnel> {
         match self {
             Self::Tunnel(tunnel) => Some(tunnel),
+            Self::Tcp(_) | Self::Unix(_) | Self::Plaintext(_) => None,
+        }
+    }
+
+    fn mesh_caller(&self) -> Option<&Arc<Caller>> {
+        match self {
+            Self::Tunnel(tunnel) => tunnel.caller(),
+            Self::Plaintext(connection) => Some(&connection.caller),
             Self::Tcp(_) | Self::Unix(_) => None,
         }
     }
@@ -199,19 +210,26 @@ impl Socket {
             Self::Tcp(stream) => KernelSocket::Tcp(stream),
             Self::Unix(stream) => KernelSocket::Unix(stream),
             Self::Tunnel(tunnel) => KernelSocket::Tcp(tunnel.session.transport()),
+            Self::Plaintext(connection) => KernelSocket::Tcp(&connection.socket),
         }
     }
 
     /// Returns the peer's address, or `None` for a Unix socket.
     pub fn peer_address(&self) -> Option<SocketAddr> {
+        if let Some(caller) = self.mesh_caller() {
+            return Some(caller.addresses.source);
+        }
         match self.kernel_socket() {
             KernelSocket::Tcp(stream) => stream.peer_addr().ok(),
             KernelSocket::Unix(_) => None,
         }
     }
 
-    /// Returns the local address, or `None` for a Unix socket.
+    /// Returns the local address, or `None` for a Unix socket. In the mesh, it is the address that was called.
     pub fn local_address(&self) -> Option<SocketAddr> {
+        if let Some(caller) = self.mesh_caller() {
+            return Some(caller.addresses.destination);
+        }
         match self.kernel_socket() {
             KernelSocket::Tcp(stream) => stream.local_addr().ok(),
             KernelSocket::Unix(_) => None,
@@ -378,5 +396,5 @@ macro_rules! impl_async_io {
     };
 }
 
-impl_async_io!(Socket, Tcp | Unix | Tunnel);
+impl_async_io!(Socket, Tcp | Unix | Tunnel | Plaintext);
 impl_async_io!(Stream, Plain | Tls);

@@ -88,6 +88,14 @@ impl AsyncTcpStream {
         }
     }
 
+    /// Resets the connection now, from any thread. Unread data is discarded, and all further I/O fails.
+    pub(crate) fn abort(&self) {
+        if rustix::net::connect_unspec(self).is_err() {
+            // This fails only if the connection has already ended.
+            let _ = self.socket.get_ref().shutdown(Shutdown::Both);
+        }
+    }
+
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.socket.poll_read_ready(context).map_ok(drop)
     }
@@ -196,6 +204,33 @@ impl AsyncTcpStream {
         guard.ready().is_priority().then_some(guard)
     }
 
+    pub(crate) fn poll_send(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_with(context, bytes.len(), |socket| {
+            Ok(rustix::net::send(socket, bytes, SendFlags::NOSIGNAL)?)
+        })
+    }
+
+    pub(crate) fn poll_send_vectored(
+        &self,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        // TLS writes most messages as a single slice, and `send` is cheaper than `writev`.
+        if let [slice] = slices {
+            return self.poll_send(context, slice);
+        }
+        let length = slices.iter().map(|slice| slice.len()).sum();
+        self.poll_write_with(context, length, |socket| Ok(rustix::io::writev(socket, slices)?))
+    }
+
+    pub(crate) fn shutdown_write(&self) -> io::Result<()> {
+        match self.socket.get_ref().shutdown(Shutdown::Write) {
+            // The connection is already closed.
+            Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
+            result => result,
+        }
+    }
+
     /// Calls `write` once the socket is writable, and again whenever it would block.
     fn poll_write_with(
         &self,
@@ -231,9 +266,7 @@ impl AsyncRead for AsyncTcpStream {
 
 impl AsyncWrite for AsyncTcpStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_write_with(context, bytes.len(), |socket| {
-            Ok(rustix::net::send(socket, bytes, SendFlags::NOSIGNAL)?)
-        })
+        self.poll_send(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -241,12 +274,7 @@ impl AsyncWrite for AsyncTcpStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // TLS writes most messages as a single slice, and `send` is cheaper than `writev`.
-        if let [slice] = slices {
-            return self.poll_write(context, slice);
-        }
-        let length = slices.iter().map(|slice| slice.len()).sum();
-        self.poll_write_with(context, length, |socket| Ok(rustix::io::writev(socket, slices)?))
+        self.poll_send_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -258,11 +286,7 @@ impl AsyncWrite for AsyncTcpStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(match self.socket.get_ref().shutdown(Shutdown::Write) {
-            // The connection is already closed.
-            Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
-            result => result,
-        })
+        Poll::Ready(self.shutdown_write())
     }
 }
 

@@ -27,7 +27,7 @@ use self::{
     on_demand::OnDemandListeners,
 };
 pub(super) use self::{listener::AllListenerMetrics, parts::ListenerBuilder};
-use sidecar_mesh::{ListenerRequest, Mesh, MeshState};
+use sidecar_mesh::{ListenerRequest, Mesh, MeshEvent, MeshState};
 
 use crate::admin::RejectedListener;
 
@@ -74,7 +74,10 @@ impl ListenerManager {
     /// makes its own copy, so the parser's memory pages can be released.
     pub(super) fn apply_mesh(&mut self, mut config: RuntimeConfig) -> RuntimeConfig {
         if let Some(mesh) = &self.mesh {
-            mesh.apply(config.mesh().map(Arc::as_ref), &self.host.discovery);
+            mesh.apply(
+                config.mesh().map(Arc::as_ref),
+                config.identity().and_then(|identity| identity.issuer.as_ref()),
+            );
             self.on_demand.apply(mesh, &mut self.host);
         } else {
             // In a pod, the operator reports this instead.
@@ -109,13 +112,17 @@ impl ListenerManager {
         is_due
     }
 
-    /// Waits until the mesh needs a listener. Returns `None` immediately if there is no mesh.
-    pub(super) async fn next_request(&self) -> Option<ListenerRequest> {
-        self.mesh.as_ref()?.next_request().await
+    /// Returns `None` immediately if there is no mesh.
+    pub(super) async fn next_mesh_event(&self) -> Option<MeshEvent> {
+        self.mesh.as_ref()?.next_event().await
     }
 
-    pub(super) fn open_requested(&mut self, ListenerRequest { key, reply }: ListenerRequest) {
+    pub(super) fn handle_mesh_event(&mut self, event: MeshEvent) {
         let Some(mesh) = &self.mesh else { return };
+        let ListenerRequest { key, reply } = match event {
+            MeshEvent::ListenerNeeded(request) => request,
+            MeshEvent::ServiceChanged => return self.on_demand.apply(mesh, &mut self.host),
+        };
         let handle = self.on_demand.get_or_open(key, mesh, &mut self.host);
         if self.is_pod_terminating {
             self.ask_clients_to_disconnect();

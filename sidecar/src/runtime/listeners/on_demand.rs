@@ -25,6 +25,7 @@ pub(super) struct OnDemandListeners {
 }
 
 struct OpenListener {
+    spec: ListenerSpec,
     prepared: PreparedListener,
     listener: Box<dyn Listener>,
     handle: Arc<ListenerHandle>,
@@ -53,16 +54,17 @@ impl OnDemandListeners {
         let listener = host.open(&prepared, Binding::Unbound).ok()?;
         let handle = ListenerHandle::new(listener.feeder()?, listener.synced());
         mesh.handles().insert(key.clone(), Arc::clone(&handle));
-        self.open.insert(key, OpenListener { prepared, listener, handle: Arc::clone(&handle) });
+        self.open.insert(key, OpenListener { spec, prepared, listener, handle: Arc::clone(&handle) });
         Some(handle)
     }
 
-    /// Updates the listeners whose directory entry has changed, and closes those that have none.
+    /// Updates the listeners whose Service has changed, and closes those whose Service has left the mesh.
     pub(super) fn apply(&mut self, mesh: &Mesh, host: &mut ListenerHost) {
         let removed = self.open.extract_if(|key, open| {
             let Some(spec) = mesh.listener_spec(key) else { return true };
-            if spec.config != open.prepared.config
-                && let Some(prepared) = prepare(&spec, Some(&open.prepared), host)
+            open.spec = spec;
+            if open.spec.config != open.prepared.config
+                && let Some(prepared) = prepare(&open.spec, Some(&open.prepared), host)
             {
                 open.listener.update(&prepared);
                 open.prepared = prepared;

@@ -8,7 +8,7 @@ use testkit::mesh::{TestMesh, TestService, mesh_config};
 use super::*;
 
 /// Returns a configuration with one Service for each of `protocols`, named `s0`, `s1` and so on.
-fn declare(protocols: &[&str]) -> Value {
+pub(super) fn declare(protocols: &[&str]) -> Value {
     let service = |(index, protocol): (usize, &&str)| {
         let ports = json!([{"port": 80, "protocol": protocol}]);
         json!({"namespace": "shop", "name": format!("s{index}"), "headless": true, "ports": ports})
@@ -19,7 +19,7 @@ fn declare(protocols: &[&str]) -> Value {
 }
 
 /// Starts a server whose Services declare `protocols`, and a client that takes the port for `claimed`.
-fn start(serve: fn(TcpStream), protocols: &[&str], claimed: &str) -> (SocketAddr, [Sidecar; 2]) {
+pub(super) fn start(serve: fn(TcpStream), protocols: &[&str], claimed: &str) -> (SocketAddr, [Sidecar; 2]) {
     let mesh = TestMesh::new();
     let application = start_server(pod_ip(1), serve);
     let served: Vec<_> =
@@ -29,10 +29,6 @@ fn start(serve: fn(TcpStream), protocols: &[&str], claimed: &str) -> (SocketAddr
     let mut service = TestService::new("cart", &[application]);
     service.entry["ports"][0]["protocol"] = json!(claimed);
     (service.address, [mesh.start_client(&strict(), &[&service]), server])
-}
-
-fn serve_echo(stream: TcpStream) {
-    let _ = std::io::copy(&mut &stream, &mut &stream);
 }
 
 #[test]

@@ -175,3 +175,21 @@ fn call_without_live_backend_counts_as_failed() {
         assert_eq!((edge.key.protocol, edge.stats.denied), (protocol, 0));
     }
 }
+
+#[test]
+fn connection_to_service_without_pods_is_counted() {
+    let mesh = TestMesh::new();
+    let mut service = TestService::new("cart", &[]);
+    // No endpoint has a port of this name.
+    service.entry["ports"][0]["backends"] =
+        json!([{"service": {"namespace": "shop", "name": "cart", "portName": "sql"}}]);
+    let kubeconfig = start_api_server((pod_ip(1), free_port()).into());
+    let captured = format!("{}=cart.shop.svc.cluster.local", service.address);
+    let env_vars = [
+        ("KUBECONFIG", kubeconfig.path().to_str().unwrap()),
+        (crds::captured::INTERCEPTED_PORTS_ENV_VAR, &captured),
+    ];
+    let client = mesh.start_pod("shop/web", pod_ip(2), &mesh_config(&strict(), &[&service]), &env_vars);
+    assert!(read_line(&mut connect(service.address)).is_err());
+    assert_eq!(wait_for_edge(&client, "cart", EdgeProtocol::Tcp, EdgeTransport::NoBackend).stats.failures, 1);
+}

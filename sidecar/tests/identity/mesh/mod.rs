@@ -3,9 +3,13 @@
 mod access;
 mod client_id;
 mod fallback;
+mod grpc;
+mod inbound;
 mod lifecycle;
 mod listeners;
+mod pass_through;
 mod protocols;
+mod requests;
 mod tunnel;
 mod updates;
 
@@ -60,6 +64,10 @@ fn serve_greeting(mut stream: TcpStream) {
     let _ = std::io::copy(&mut &stream, &mut &stream);
 }
 
+fn serve_echo(stream: TcpStream) {
+    let _ = std::io::copy(&mut &stream, &mut &stream);
+}
+
 fn read_head(stream: &mut impl BufRead) -> Option<String> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -76,7 +84,11 @@ fn connect(address: SocketAddr) -> BufReader<TcpStream> {
 
 /// Sends a POST, which is never retried once a backend may have seen it. It has a forged identity header.
 fn post(stream: &mut BufReader<TcpStream>) -> (u16, String) {
-    let request = "POST / HTTP/1.1\r\nHost: a\r\nsidecar-client-id: forged\r\nContent-Length: 0\r\n\r\n";
+    send(stream, "POST / HTTP/1.1\r\nHost: a\r\nsidecar-client-id: forged\r\nContent-Length: 0\r\n\r\n")
+}
+
+/// Returns the status and the body of the response.
+fn send(stream: &mut BufReader<TcpStream>, request: &str) -> (u16, String) {
     stream.get_mut().write_all(request.as_bytes()).unwrap();
     let head = read_head(stream).unwrap().to_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();

@@ -179,8 +179,9 @@ impl CheckKey {
         let config = &self.config;
         let run = |target| probe.check(target, self.protocol, &config.connection_preface, config.timeout);
         // UDP bypasses the mesh, so its backends need no sidecar. Their TCP checks use the tunnel only if the port
-        // is closed, as it is in a Strict pod.
-        if config.backend_uses_udp && target.tunnel.is_some() && !matches!(probe, Probe::Udp(_)) {
+        // is closed or leads to a sidecar.
+        let may_lack_sidecar = || target.tunnel.is_some_and(|route| !route.peer.captures_plaintext());
+        if config.backend_uses_udp && may_lack_sidecar() && !matches!(probe, Probe::Udp(_)) {
             match run(ConnectTarget { tunnel: None, ..target }).await {
                 Err(ProbeError::Refused) => {}
                 outcome => return outcome,

@@ -22,7 +22,7 @@ pub struct BackendSet {
     /// The session affinity timeout. If set, all traffic goes to the same backend until the session has been
     /// idle for this long.
     pub affinity_timeout: Option<Duration>,
-    /// Set in a meshed pod, where endpoints that have a [`service`](Endpoint::service) may need a tunnel.
+    /// Set in a meshed pod, where endpoints may need a tunnel.
     pub tunnels: Option<Arc<TunnelClient>>,
     /// The first Service among the sources, as `NAMESPACE/NAME`, and its port or 0 if that is unknown.
     pub service: Option<(Arc<str>, u16)>,
@@ -140,11 +140,15 @@ impl Endpoint {
         }
     }
 
-    /// Returns the endpoint as the target of a mesh tunnel, or `None` if it belongs to no Service.
+    /// Returns the endpoint as the target of a mesh tunnel, or `None` for a Unix socket, or a loopback address
+    /// that belongs to no Service.
     pub(super) fn tunnel_target(&self) -> Option<TunnelTarget> {
         Some(TunnelTarget {
-            service: self.service.clone()?,
-            address: self.address.ip()?,
+            service: self.service.clone().unwrap_or_default(),
+            address: self
+                .address
+                .ip()
+                .filter(|address| self.service.is_some() || !address.ip().is_loopback())?,
             pod_uid: self.pod_uid.clone(),
             is_cluster_ip: self.is_cluster_ip,
         })

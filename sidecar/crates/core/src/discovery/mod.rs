@@ -7,7 +7,6 @@
 
 mod addresses;
 mod dns;
-mod headless;
 mod loop_filter;
 mod loops;
 mod merge;
@@ -30,10 +29,7 @@ use tokio_util::{
     task::TaskTracker,
 };
 
-pub use self::{
-    headless::{HeadlessPod, HeadlessPods},
-    loops::ListenerGraph,
-};
+pub use self::loops::ListenerGraph;
 use self::{loop_filter::LoopFilter, service::ApiOutage};
 use crate::{
     balance::{BackendSet, Endpoint, SourceHandle, UnavailableSource},
@@ -52,7 +48,7 @@ pub struct Discovery {
     tasks: TaskTracker,
     shutdown: CancellationToken,
     locality: Locality,
-    subscriptions: WeakMap<SourceKey, SourceSubscription>,
+    subscriptions: WeakMap<(SourceKey, SourceUser), SourceSubscription>,
     loop_filter: LoopFilter,
     tunnels: Option<Arc<TunnelClient>>,
 }
@@ -69,6 +65,13 @@ pub struct Locality {
 enum SourceKey {
     Service(ServiceBackend),
     Dns(DnsBackend),
+}
+
+/// The mesh's listeners get a Service's endpoints from the operator, so they share no watch with the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum SourceUser {
+    Configuration,
+    Mesh,
 }
 
 /// A subscription to one discovery source. Its task runs for as long as any site uses the source.
@@ -133,15 +136,6 @@ impl Discovery {
         self.subscribe_with_tunnels(sources, self.tunnels.clone(), Some(service))
     }
 
-    /// Watches the pods of a namespace's headless Services until the receiver and all its clones are dropped.
-    /// The value is `None` until they have been listed.
-    pub fn watch_headless_pods(&self, namespace: &str) -> watch::Receiver<Option<HeadlessPods>> {
-        let (sender, pods) = watch::channel(None);
-        let watching = headless::watch_pods(self.cluster.clone(), namespace.to_owned(), sender);
-        self.tasks.spawn(run_until_stopped(self.shutdown.clone(), watching));
-        pods
-    }
-
     /// Describes the listeners whose backends all loop back to them, and the Services whose endpoints cannot
     /// be read.
     pub fn problems(&self) -> Vec<String> {
@@ -179,7 +173,8 @@ impl Discovery {
         let mut static_sets = Vec::new();
         let mut subscriptions = Vec::new();
         let mut first_service = None;
-        let watch = |key| self.get_or_start_watch(key, mesh_service.is_none());
+        let user = if mesh_service.is_some() { SourceUser::Mesh } else { SourceUser::Configuration };
+        let watch = |key| self.get_or_start_watch(key, user);
         for WeightedSource { source, weight } in sources {
             match source {
                 BackendSource::Addresses(patterns) => {
@@ -227,18 +222,19 @@ impl Discovery {
         merge::spawn_merger(static_sets, subscriptions, base, &self.tasks)
     }
 
-    fn get_or_start_watch(&self, source_key: SourceKey, restore: bool) -> Arc<SourceSubscription> {
-        let open = || Ok::<_, Infallible>(self.start_watch(&source_key, restore));
-        let Ok(subscription) = self.subscriptions.get_or_try_insert_with(source_key.clone(), open);
+    fn get_or_start_watch(&self, source_key: SourceKey, user: SourceUser) -> Arc<SourceSubscription> {
+        let open = || Ok::<_, Infallible>(self.start_watch(&source_key, user));
+        let Ok(subscription) = self.subscriptions.get_or_try_insert_with((source_key.clone(), user), open);
         subscription
     }
 
-    fn start_watch(&self, source_key: &SourceKey, restore: bool) -> SourceSubscription {
+    fn start_watch(&self, source_key: &SourceKey, user: SourceUser) -> SourceSubscription {
         let key = source_key.persisted_set_key();
-        let initial = match restore.then(|| self.state.load_backend_set(&key)).flatten() {
-            Some(endpoints) => BackendSet { endpoints, synced: true, ..BackendSet::default() },
-            None => BackendSet::default(),
-        };
+        let initial =
+            match (user == SourceUser::Configuration).then(|| self.state.load_backend_set(&key)).flatten() {
+                Some(endpoints) => BackendSet { endpoints, synced: true, ..BackendSet::default() },
+                None => BackendSet::default(),
+            };
         let (publisher, backends) = watch::channel(Arc::new(initial));
         let source = SourceHandle::new(source_key.dns_name().into());
         let publisher = BackendSetPublisher {
@@ -254,10 +250,27 @@ impl Discovery {
             SourceKey::Service(service) => {
                 let cluster = self.cluster.clone();
                 let locality = self.locality.clone();
+                let tunnels = self.tunnels.clone().filter(|_| user == SourceUser::Mesh);
                 self.tasks.spawn(run_until_stopped(stop.clone(), async move {
                     let fallback =
                         service::ServiceFallback::new(&service, resolver.as_ref(), &publisher, outage_sender);
-                    service::watch_service(&cluster, &service, &locality, &publisher, &fallback).await;
+                    let (cluster, service, locality, publisher, fallback) =
+                        (&*cluster, &service, &locality, &publisher, &fallback);
+                    match &tunnels {
+                        Some(tunnels) => {
+                            service::ServiceLookup {
+                                tunnels,
+                                cluster,
+                                service,
+                                locality,
+                                publisher,
+                                fallback,
+                            }
+                            .run()
+                            .await
+                        }
+                        None => service::watch_service(cluster, service, locality, publisher, fallback).await,
+                    }
                 }))
             }
             SourceKey::Dns(dns) => self.tasks.spawn(run_until_stopped(stop.clone(), async move {

@@ -34,8 +34,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(MAX_WATCH_DURATION.as_secs() + PING_INTERVAL.as_secs());
 
 /// An HTTP client that multiplexes all requests over one connection if the server supports HTTP/2.
-pub(super) type HttpClient =
-    hyper_util::client::legacy::Client<TimeoutConnector<HttpsConnector<HttpConnector<HyperResolver>>>, Body>;
+pub(super) type HttpClient<B = Body> =
+    hyper_util::client::legacy::Client<TimeoutConnector<HttpsConnector<HttpConnector<HyperResolver>>>, B>;
 
 pub(super) fn connect(config: Config) -> Result<Client, ClusterError> {
     connect_with_dns(Arc::new(SystemDns::default()), config)
@@ -49,7 +49,7 @@ fn connect_with_dns(dns: Arc<dyn DnsResolver>, config: Config) -> Result<Client,
         .tls_server_name
         .clone()
         .map(|name| ServerName::try_from(name.clone()).map_err(|_| ClusterError::InvalidServerName(name)));
-    let client = build_http_client(dns, config.rustls_client_config()?, name.transpose()?);
+    let client: HttpClient = build_http_client(dns, config.rustls_client_config()?, name.transpose()?);
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer()?)
@@ -59,17 +59,17 @@ fn connect_with_dns(dns: Arc<dyn DnsResolver>, config: Config) -> Result<Client,
     Ok(ClientBuilder::new(service, config.default_namespace).build())
 }
 
-pub(super) fn http_client(tls: ClientConfig) -> HttpClient {
+pub(super) fn http_client<B: hyper::body::Body<Data: Send> + Send>(tls: ClientConfig) -> HttpClient<B> {
     build_http_client(Arc::new(SystemDns::default()), tls, None)
 }
 
 /// Builds an HTTPS client. If `server_name` is set, the server certificate is verified against it instead of
 /// the URL's host.
-fn build_http_client(
+fn build_http_client<B: hyper::body::Body<Data: Send> + Send>(
     dns: Arc<dyn DnsResolver>,
     tls: ClientConfig,
     server_name: Option<ServerName<'static>>,
-) -> HttpClient {
+) -> HttpClient<B> {
     let mut tcp_connector = HttpConnector::new_with_resolver(HyperResolver(dns));
     tcp_connector.enforce_http(false);
     tcp_connector.set_nodelay(true);

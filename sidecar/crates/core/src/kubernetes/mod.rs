@@ -5,6 +5,7 @@
 //! the complete set of objects, never a partial list.
 
 mod client;
+mod lookup_stream;
 mod relay;
 mod resolver;
 
@@ -17,6 +18,7 @@ use kube::{
     config::KubeConfigOptions,
     runtime::watcher::{self, Event},
 };
+pub use lookup_stream::{AnswerReader, LookupStream};
 use relay::{RelayClient, WatchTarget};
 use serde::de::DeserializeOwned;
 use sidecar_base::backoff::{Backoff, FullJitterBackoff};

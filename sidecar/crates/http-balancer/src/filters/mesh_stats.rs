@@ -18,12 +18,18 @@ pub(super) fn record(
     let outcome = || CallOutcome {
         has_failed: has_failed(context),
         is_denied: false,
-        // The duration of an upgraded connection is not a latency.
-        latency: (context.status.get() != Some(101)).then(|| started_at.elapsed()),
+        // The duration of an upgraded or passed-through connection is not a latency.
+        latency: (context.status.get() != Some(101) && !context.peer.is_passed_through.get())
+            .then(|| started_at.elapsed()),
         grpc_method: request.filter(|request| request.is_grpc_call).map(RequestHead::path),
     };
     if let Some(caller) = &context.peer.mesh_caller {
-        caller.edge().record(&CallOutcome { is_denied: caller.is_denied(), ..outcome() });
+        let mut outcome = CallOutcome { is_denied: caller.is_denied(), ..outcome() };
+        if context.is_mesh_denied.get() {
+            outcome.is_denied = true;
+            outcome.has_failed |= caller.request_rules().is_some_and(|rules| rules.is_enforced);
+        }
+        caller.edge().record(&outcome);
     }
     match (&*context.backend.borrow(), &filters.unsent_mesh_edge) {
         (Some(selected), _) => {

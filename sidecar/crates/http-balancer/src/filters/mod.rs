@@ -12,6 +12,7 @@ mod client_address;
 mod client_id;
 pub(super) mod forwarded_headers;
 mod local_endpoints;
+pub(super) mod mesh_access;
 mod mesh_stats;
 mod rate_limit;
 pub(super) mod sidekick_page;
@@ -47,7 +48,7 @@ use self::{
 use super::{
     cache::{CacheRegistry, HttpCacheLayer},
     retry::RetryPolicy,
-    route::{ListenerRoutes, PublicRequestMatcher, RoutingSnapshot},
+    route::{ListenerRoutes, RequestMatcher, RoutingSnapshot},
     settings::ListenerSettings,
     sign::SiteSigners,
     upstream::Upstream,
@@ -58,7 +59,8 @@ use super::{
 type Filter = for<'a> fn(&'a Filters, &mut FilterContext<'_>) -> FilterAction<'a>;
 
 /// The filters in execution order. The first one that responds ends the chain.
-const FILTER_CHAIN: [Filter; 10] = [
+const FILTER_CHAIN: [Filter; 11] = [
+    |_, context| mesh_access::on_request(context),
     |filters, context| acme_challenge::on_request(&filters.acme_challenge, context),
     |filters, context| client_address::on_request(&filters.trusted_proxies, context),
     |filters, context| filters.rate_limits.on_request(context),
@@ -105,6 +107,8 @@ pub(super) struct FilterContext<'a> {
     /// The client's authenticated name.
     pub(super) user: Option<Rc<str>>,
     pub(super) auth_method: Option<AuthMethod>,
+    /// Whether the request matches none of the mesh's rules for its caller.
+    pub(super) is_mesh_denied: bool,
     pending_auth: Option<PendingDecision>,
     /// The request's trace context, if tracing is enabled.
     pub(super) trace: Option<TraceContext>,
@@ -136,6 +140,7 @@ pub(super) struct FilterState {
     pub(super) log_buffer: RefCell<AccessLogBuffer>,
     /// Recently verified tokens. Cleared when the filters are replaced.
     pub(super) token_cache: RefCell<TokenCache>,
+    mesh_matchers: mesh_access::MatcherCache,
     rng: RefCell<fastrand::Rng>,
 }
 
@@ -162,7 +167,7 @@ pub struct Filters {
     rate_limits: RateLimits,
     authenticator: Option<Authenticator>,
     /// Requests that need no authentication.
-    public_requests: Option<PublicRequestMatcher>,
+    public_requests: Option<RequestMatcher>,
     cache: Option<Arc<HttpCacheLayer>>,
     signers: Option<SiteSigners>,
     /// The retry policy for requests that match no route.
@@ -199,8 +204,8 @@ impl Filters {
             None
         });
         let public = config.authentication.as_ref().map_or(&[][..], |settings| &settings.public);
-        let public = (!public.is_empty())
-            .then(|| PublicRequestMatcher::new(public, "authentication.public", &mut problems));
+        let public =
+            (!public.is_empty()).then(|| RequestMatcher::new(public, "authentication.public", &mut problems));
         let previous_tables = previous.map_or(&[][..], |previous| &previous.route_tables);
         let routing = RoutingSnapshot::new(config, previous_tables.first().map(|routing| &**routing));
         let routing = routing.map_err(|errors| problems.extend(errors)).ok();
@@ -368,6 +373,7 @@ impl<'a> FilterContext<'a> {
             started_at,
             user: None,
             auth_method: None,
+            is_mesh_denied: false,
             pending_auth: None,
             trace: None,
             local_endpoint,

@@ -1,4 +1,4 @@
-//! Matches requests against the rules that exempt them from authentication. Performs no I/O.
+//! Matches requests against the rules that grant them access. Performs no I/O.
 
 use crds::config::{PublicRequest, RouteMatch};
 use memchr::memmem;
@@ -11,17 +11,17 @@ use super::{
     view::RequestView,
 };
 
-/// Matches requests that are exempt from authentication. For safety, a path that a server could interpret
-/// differently never matches.
+/// Matches requests that are exempt from authentication, or that the mesh admits. For safety, a path that a server
+/// could interpret differently never matches.
 #[derive(Debug)]
-pub(crate) struct PublicRequestMatcher(RouteTable);
+pub(crate) struct RequestMatcher(RouteTable);
 
 /// Path sequences that servers decode, replace or drop inconsistently. Percent-escapes are listed in both
 /// upper and lower case.
-const AMBIGUOUS_SEQUENCES: [&[u8]; 10] =
-    [b"//", b"\\", b"%2f", b"%2F", b"%5c", b"%5C", b"%25", b"%00", b"/.;", b"/..;"];
+const AMBIGUOUS_SEQUENCES: [&[u8]; 12] =
+    [b"//", b"\\", b"%2f", b"%2F", b"%5c", b"%5C", b"%25", b"%00", b"/.;", b"/..;", b"/..%3b", b"/..%3B"];
 
-impl PublicRequestMatcher {
+impl RequestMatcher {
     /// Compiles the rules. Invalid regular expressions are added to `problems` under `field`.
     pub(crate) fn new(rules: &[PublicRequest], field: &str, problems: &mut Vec<Problem>) -> Self {
         let rules = rules.iter().map(|rule| RouteMatch {
@@ -36,7 +36,10 @@ impl PublicRequestMatcher {
         let (path, query) = split_target(request.path());
         let normalized = normalize(path);
         let is_ambiguous = |path| AMBIGUOUS_SEQUENCES.iter().any(|part| memmem::find(path, part).is_some());
-        let is_unambiguous = !has_dots_or_fragment(path) && !is_ambiguous(path) && !is_ambiguous(&normalized);
+        let is_unambiguous = !has_dots_or_fragment(path)
+            && !is_ambiguous(path)
+            && !is_ambiguous(&normalized)
+            && normalize(&normalized) == normalized;
         is_unambiguous && self.0.find(&RequestView::unauthenticated(request), &normalized, query).is_some()
     }
 }
@@ -49,11 +52,8 @@ mod tests {
     fn ambiguous_paths_never_match() {
         let rules = "[{path: {value: /public}}, {path: {type: RegularExpression, value: '/a/[0-9]+'}}, {method: OPTIONS}]";
         let mut problems = Vec::new();
-        let matches = PublicRequestMatcher::new(
-            &serde_yaml::from_str::<Vec<_>>(rules).unwrap(),
-            "public",
-            &mut problems,
-        );
+        let matches =
+            RequestMatcher::new(&serde_yaml::from_str::<Vec<_>>(rules).unwrap(), "public", &mut problems);
         assert_eq!(problems, []);
         for (head, expected) in [
             ("GET /public", true),
@@ -74,8 +74,10 @@ mod tests {
             ("GET /public/..%5Cprivate", false),
             ("GET /public/..\\private", false),
             ("GET /public/..;/private", false),
+            ("GET /public/..%3B/private", false),
             ("GET /public/%2e%2e;a=b/private", false),
             ("GET /public/%252e%252e/private", false),
+            ("GET /public/%2%65%2%65/private", false),
             // Some servers do not resolve dot segments, or truncate the path at `#`.
             ("GET /private/../public", false),
             ("GET /private/a/%2e%2E/%2e./public", false),

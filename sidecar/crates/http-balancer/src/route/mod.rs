@@ -34,9 +34,7 @@ use sidecar_http_types::{
     reply::{LocalReply, Rejection},
 };
 
-pub(super) use self::{
-    counters::RouteCounters, matches::PublicRequestMatcher, mirror::Mirror, view::RequestView,
-};
+pub(super) use self::{counters::RouteCounters, matches::RequestMatcher, mirror::Mirror, view::RequestView};
 use self::{
     filter_set::FilterSet,
     session::{Session, SessionPolicy},

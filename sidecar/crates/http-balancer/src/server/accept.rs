@@ -80,8 +80,13 @@ async fn establish(
     let policy = tls.as_ref().and_then(|server| server.client_policy()).map(|policy| policy.id());
     let tls_result = maybe_accept_tls(socket, tls.as_deref()).await;
     let stream = tls_result.map_err(|error| (Some(HandshakeKind::Tls), error))?;
-    let peer = Rc::new(DownstreamPeer::new(&stream, address, slot.hops.clone(), policy));
-    Ok((stream, peer, slot))
+    let mut peer = DownstreamPeer::new(&stream, address, slot.hops.clone(), policy);
+    // Routes have to see every request.
+    peer.may_pass_through = slot.may_pass_through && worker.filters().routes().is_none();
+    if let Some(caller) = &peer.mesh_caller {
+        worker.follow_mesh_rules(caller);
+    }
+    Ok((stream, Rc::new(peer), slot))
 }
 
 /// Reports a connection that was closed before its first request. Client disconnects are not counted, because

@@ -120,7 +120,8 @@ impl ServerConnection {
     /// Waits for the first byte of the next request. Returns `false` if the connection should close instead.
     pub(super) async fn wait_for_request(&mut self, worker: &HttpWorker) -> bool {
         self.downstream.deadlines.total_deadline = None;
-        self.downstream.deadlines.timer.set_timeout(worker.settings().timeouts.idle);
+        let idle_timeout = self.downstream.context.peer.idle_timeout(worker.settings().timeouts.idle);
+        self.downstream.deadlines.timer.set_timeout(idle_timeout);
         let mut draining = false;
         let mut delivery = DeliveryTracker::new();
         poll_fn(|context| {
@@ -157,15 +158,15 @@ impl ServerConnection {
         .await
     }
 
-    /// Reads the rest of a request head. Returns `false` on EOF, an I/O error or a timeout.
+    /// Reads the rest of a request head without consuming it. Returns its length, or `None` on EOF, an I/O error
+    /// or a timeout.
     pub(super) async fn read_head(
         &mut self,
         worker: &HttpWorker,
         head: &mut RequestHead,
-    ) -> Result<bool, BadRequest> {
+    ) -> Result<Option<usize>, BadRequest> {
         if let Some(length) = head.parse(self.downstream.stream.input())? {
-            self.downstream.stream.consume(length);
-            return Ok(true);
+            return Ok(Some(length));
         }
         self.downstream.deadlines.timer.set_timeout(HEADER_READ_TIMEOUT);
         // Only a newline can complete the head, so skip parsing until one arrives.
@@ -174,22 +175,21 @@ impl ServerConnection {
             loop {
                 match self.downstream.stream.poll_fill(context, SMALL_BUFFER_SIZE, MAX_HEAD_BYTES) {
                     Poll::Ready(Ok(1..)) => {}
-                    Poll::Ready(_) => return Poll::Ready(Ok(false)),
+                    Poll::Ready(_) => return Poll::Ready(Ok(None)),
                     Poll::Pending => {
                         ready!(self.downstream.deadlines.timer.poll(context));
                         worker
                             .upstream
                             .limit_violations()
                             .report(ProtectiveLimit::HeaderTimeout, self.downstream.context.peer.describe());
-                        return Poll::Ready(Ok(false));
+                        return Poll::Ready(Ok(None));
                     }
                 }
                 let input = self.downstream.stream.input();
                 if (input[scanned_len..].contains(&b'\n') || input.len() >= MAX_HEAD_BYTES)
                     && let Some(length) = head.parse(input)?
                 {
-                    self.downstream.stream.consume(length);
-                    return Poll::Ready(Ok(true));
+                    return Poll::Ready(Ok(Some(length)));
                 }
                 scanned_len = input.len();
             }

@@ -4,7 +4,7 @@ use std::{pin::Pin, rc::Rc};
 
 use super::{
     connection::{NextAction, ServerConnection},
-    respond,
+    pass_through, respond,
     worker::{HttpWorker, RequestBuffers},
 };
 
@@ -34,9 +34,19 @@ async fn serve_request(
     connection: &mut ServerConnection,
     buffers: &mut RequestBuffers,
 ) -> NextAction {
-    let parse_result = match connection.read_head(worker, &mut buffers.request).await {
-        Ok(true) => Ok(()),
-        Ok(false) => {
+    let head = connection.read_head(worker, &mut buffers.request).await;
+    if connection.downstream.context.peer.may_pass_through
+        && head.map_or(true, |length| length.is_some() && buffers.request.is_changed_by_forwarding())
+        && connection.downstream.try_pass_through()
+    {
+        return Box::pin(pass_through::serve(worker, connection, buffers)).await;
+    }
+    let parse_result = match head {
+        Ok(Some(length)) => {
+            connection.downstream.stream.consume(length);
+            Ok(())
+        }
+        Ok(None) => {
             tracing::debug!(listener = %worker.listener_name(), "incomplete request head");
             return NextAction::Disconnected;
         }

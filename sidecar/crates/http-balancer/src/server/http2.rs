@@ -77,8 +77,11 @@ pub(super) async fn serve(
 ) -> NextAction {
     let now = Instant::now();
     let awaits_first_request = worker.is_draining();
-    let idle_timeout =
-        if awaits_first_request { DRAIN_FIRST_REQUEST_TIMEOUT } else { worker.settings().timeouts.idle };
+    let idle_timeout = if awaits_first_request {
+        DRAIN_FIRST_REQUEST_TIMEOUT
+    } else {
+        peer.idle_timeout(worker.settings().timeouts.idle)
+    };
     let protocol = Connection::server(worker.settings().client_http2, now.into_std());
     let session = Http2Session::new(
         protocol,
@@ -183,7 +186,7 @@ impl Http2ServerConnection<'_> {
         let idle = if self.awaits_first_request {
             DRAIN_FIRST_REQUEST_TIMEOUT
         } else {
-            self.worker.settings().timeouts.idle
+            self.peer.idle_timeout(self.worker.settings().timeouts.idle)
         };
         let is_busy = self.session.borrow().connection.active_stream_count() > 0;
         if is_busy || std::mem::take(&mut self.had_activity) {
@@ -225,6 +228,7 @@ impl Http2ServerConnection<'_> {
             if let SessionIoError::Protocol(error) = error {
                 self.session.borrow().report_error(error);
             }
+            self.peer.has_disconnected.set(matches!(error, SessionIoError::Io(_)));
             self.slots.clear();
             self.next_idle_check = now + LINGER_TIMEOUT;
         }

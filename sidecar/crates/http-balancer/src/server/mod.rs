@@ -12,6 +12,7 @@ mod http2;
 mod listener;
 mod metrics;
 mod mirror;
+mod pass_through;
 mod relay;
 mod respond;
 mod revocation;

@@ -44,6 +44,9 @@ pub(super) async fn relay_response(
     let request = upstream_request.request;
     let is_draining = connection.is_draining(worker);
     let client = &mut connection.downstream;
+    if client.context.peer.is_passed_through.get() {
+        return Box::pin(run_tunnel(client, exchange)).await;
+    }
     exchange.record_status(response.status);
     client.context.record_status(response.status);
     if client.stream.transport.is_downstream_http2() && is_connection_auth_in_progress(request, response) {

@@ -21,7 +21,7 @@ use crate::{
     cache,
     filters::{
         AuthorizedRequest, FilterAction, FilterContext, FilterResponse, Filters, HeaderChanges,
-        access_log::RequestLog,
+        access_log::RequestLog, mesh_access,
     },
     metrics::ProtectiveLimit,
     route::{RequestView, Route, RouteDecision, RoutedRequest},
@@ -82,7 +82,8 @@ pub(super) async fn reject_malformed(
     }
     let filters = worker.filters();
     let _log = RequestLog::start(&worker.filter_state, &filters, &connection.downstream.context, request);
-    connection.reject(worker, request.unwrap_or(&RequestHead::default()), &bad.into(), true).await
+    let rejection = mesh_access::reject_malformed(&connection.downstream.context, bad);
+    connection.reject(worker, request.unwrap_or(&RequestHead::default()), &rejection, true).await
 }
 
 /// Takes a valid request through its phases: filters, routing, fetching a response, and relaying it.
@@ -92,6 +93,7 @@ async fn handle_request(
     buffers: &mut RequestBuffers,
 ) -> NextAction {
     let RequestBuffers { request, response, changes } = buffers;
+    mesh_access::decline_optional_upgrade(&connection.downstream.context.peer, request);
     let request = &*request;
     let filters = worker.filters();
     let settings = worker.settings();
@@ -190,6 +192,7 @@ impl<'a> RequestHandler<'a> {
             }
         };
         self.connection.downstream.context.original_client.set(filter_context.original_client);
+        self.connection.downstream.context.is_mesh_denied.set(filter_context.is_mesh_denied);
         self.log.set_trace(filter_context.trace);
         if let Some(response) = local_response {
             return Err(response);

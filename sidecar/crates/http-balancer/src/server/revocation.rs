@@ -3,6 +3,7 @@
 use std::{
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use futures::future::LocalBoxFuture;
@@ -10,7 +11,7 @@ use sidecar_auth::AuthMethod;
 use tokio::time::{Sleep, sleep};
 
 use super::worker::{HttpWorker, REVOCATION_GRACE_PERIOD};
-use crate::filters::{AuthorizedRequest, Reauthorization};
+use crate::filters::{AuthorizedRequest, Reauthorization, mesh_access};
 
 /// Reauthorizes one request whenever the rules or credentials change.
 pub(super) struct RevocationWatch<'a> {
@@ -59,9 +60,12 @@ impl<'a> RevocationWatch<'a> {
             let request = self.request;
             let auth_method = self.auth_method.clone();
             self.state =
-                WatchState::Checking(Box::pin(
-                    async move { request.reauthorize(&filters, auth_method).await },
-                ));
+                match mesh_access::is_revoked(&self.worker.filter_state, request.peer, request.request) {
+                    true => WatchState::Revoked(Box::pin(sleep(Duration::ZERO))),
+                    false => WatchState::Checking(Box::pin(async move {
+                        request.reauthorize(&filters, auth_method).await
+                    })),
+                };
         }
         loop {
             self.state = match &mut self.state {

@@ -17,6 +17,7 @@ use sidecar_core::balance::{BackendPicker, RetryBudget};
 use sidecar_http_types::message::{RequestHead, ResponseHead};
 use sidecar_net::{
     ListenerPhase, WorkerQueue,
+    mesh::Caller,
     tls::{ClientAuthRegistry, TlsServer},
 };
 use slab::Slab;
@@ -72,6 +73,8 @@ pub(super) struct HttpWorker {
     /// The authentication state at the last call to [`Self::reauthorize_if_auth_changed`].
     access_snapshot: RefCell<Option<AccessSnapshot>>,
     auth_generation: Cell<u64>,
+    /// `None` until a connection has arrived through the mesh.
+    mesh_rule_changes: RefCell<Option<watch::Receiver<()>>>,
     pub(super) tls: SharedTlsConfig,
     /// The listener's settings, cached per thread until they change.
     settings: RefCell<Cache<Arc<ArcSwap<ListenerSettings>>, Arc<ListenerSettings>>>,
@@ -131,6 +134,7 @@ impl HttpWorker {
             ),
             access_snapshot: RefCell::new(filters.access_snapshot()),
             auth_generation: Cell::new(0),
+            mesh_rule_changes: RefCell::default(),
             filters: RefCell::new(Rc::new(filters)),
             draining: Cell::new(false),
             tls: Arc::clone(&handles.tls),
@@ -146,10 +150,20 @@ impl HttpWorker {
         self.wake_all();
     }
 
+    /// Makes changes to the mesh's access rules trigger reauthorization too.
+    pub(super) fn follow_mesh_rules(&self, caller: &Caller) {
+        self.mesh_rule_changes.borrow_mut().get_or_insert_with(|| caller.rule_changes());
+    }
+
     /// Triggers reauthorization of all in-flight requests if the rules or credentials have changed.
     pub(super) fn reauthorize_if_auth_changed(&self) {
         let current = self.filters.borrow().access_snapshot();
-        if *self.access_snapshot.borrow() != current {
+        let has_new_mesh_rules = self
+            .mesh_rule_changes
+            .borrow_mut()
+            .as_mut()
+            .is_some_and(|changes| changes.borrow_and_update().has_changed());
+        if has_new_mesh_rules || *self.access_snapshot.borrow() != current {
             self.access_snapshot.replace(current);
             self.auth_generation.set(self.auth_generation.get() + 1);
             self.wake_all();

@@ -50,6 +50,14 @@ impl BufferedStream {
         Self { transport, input: None, output: OutputBuffer::default(), bytes_written: 0 }
     }
 
+    /// See [`sidecar_net::mesh::try_stop_parsing`]. Only an HTTP/1 connection between two responses qualifies.
+    pub(crate) fn try_stop_parsing(&mut self) -> bool {
+        let buffered = self.input().to_vec();
+        let has_started_response = self.is_first_status_byte_written();
+        let Transport::Socket(stream) = &mut self.transport else { return false };
+        !has_started_response && sidecar_net::mesh::try_stop_parsing(stream, &buffered)
+    }
+
     pub(crate) fn from_cached_body(mut body: CachedBodyStream) -> Self {
         let input = body.take_buffer();
         Self { input, ..Self::new(Transport::Cached(Box::new(body))) }

@@ -283,6 +283,7 @@ impl Attempt<'_> {
                         return Poll::Ready(Ok(()));
                     }
                     Ok(None) => {}
+                    Err(_) if self.try_pass_through() => return Poll::Ready(Ok(())),
                     Err(BadResponse::HeadTooLarge) => return Poll::Ready(Err(AttemptError::HeadersTooLarge)),
                     Err(bad) => return fail(bad.to_string()),
                 }
@@ -293,6 +294,23 @@ impl Attempt<'_> {
                 Err(error) => return Poll::Ready(Err(classify_io_error(&error))),
             }
         }
+    }
+
+    /// Leaves a response that cannot be parsed to the client, if the mesh allows that. The attempt then ends as
+    /// if the backend had switched protocols.
+    fn try_pass_through(&mut self) -> bool {
+        // Other bytes may be left over from an earlier response on this connection.
+        let is_response =
+            [&b"HTTP/"[..], b"ICY "].iter().any(|start| self.backend.input().starts_with(start));
+        let is_allowed = is_response
+            && self.forward_interim
+            && self.upload.is_complete()
+            && self.client.try_pass_through();
+        if is_allowed {
+            *self.response = ResponseHead::default();
+            self.response.status = 101;
+        }
+        is_allowed
     }
 
     fn forward_interim_response(&mut self) -> io::Result<()> {

@@ -15,7 +15,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crds::{config::BackendProtocol, mesh::EdgeProtocol};
+use crds::{
+    config::BackendProtocol,
+    mesh::{EdgeProtocol, MeshListenerName},
+};
 use http2::Reason;
 use sidecar_core::balance::{
     AttemptFailure, AttemptLog, AttemptOutcome, InFlightGuard, NextAttempt, PickHint, PickResult, SiteId,
@@ -124,7 +127,7 @@ pub(crate) struct ResumeContext {
 /// Forwards a request until a backend responds, and stores the response head in `response`.
 ///
 /// `pinned` is the backend connection on which the client has authenticated, if any. The request must use
-/// it.
+/// it. A client that is passed through only gets a new connection, on which nothing has been sent.
 pub(crate) async fn forward(
     upstream: &Rc<Upstream>,
     client: &mut Downstream,
@@ -150,8 +153,9 @@ pub(crate) async fn forward(
     };
     let hint = PickHint { hash: hash_key.map(stable_hash), site: upstream_request.site };
     // HTTP/2 supports neither protocol upgrades nor connection-based authentication.
-    let requires_http1 =
-        upstream_request.request.requests_upgrade || upstream_request.request.uses_connection_auth;
+    let requires_http1 = client.context.peer.is_passed_through.get()
+        || upstream_request.request.requests_upgrade
+        || upstream_request.request.uses_connection_auth;
     let signature = None;
     let hash = None;
     let mut forwarder = Forwarder {
@@ -199,6 +203,7 @@ impl Forwarder<'_> {
                 Some(pool) => pool,
                 None => Box::pin(self.pick_next_backend()).await?,
             };
+            let pool = pool.pool_for_caller(self.client.context.peer.mesh_caller.as_deref());
             self.client.context.record_attempt(pool.clone());
             if self.upstream_request.signers.is_some()
                 && let Err(error) = Box::pin(self.sign_if_required(&pool)).await?
@@ -209,6 +214,17 @@ impl Forwarder<'_> {
             let inflight_guard = pool.backend.start_request();
             let Some(mut connection) = self.acquire_connection(&pool).await? else { continue };
             let sent_at = Instant::now();
+            if self.client.context.peer.is_passed_through.get() {
+                let selected = SelectedBackend {
+                    pool,
+                    inflight_guard,
+                    outcome: AttemptOutcome::Success,
+                    latency: Duration::ZERO,
+                    sent_at,
+                    grpc_call: None,
+                };
+                return Ok(UpstreamExchange::from_backend(connection, selected));
+            }
             let deadline = self.start_grpc_deadline();
             let sent_before = self.attempts.sent_count();
             match self.send_attempt(&mut connection, &pool).await {
@@ -383,10 +399,22 @@ impl Forwarder<'_> {
         if self.response.status == 503 {
             self.client.peek_response_body(backend, self.response.framing, MAX_INSPECTED_BODY_BYTES).await;
         }
-        let class = ResponseClass::from_response(self.response, backend.input());
+        let class = match ResponseClass::from_response(self.response, backend.input()) {
+            ResponseClass::Unavailable if self.asks_mesh_for_pause() => ResponseClass::SlowDown,
+            class => class,
+        };
         let grpc_status = if self.is_grpc_response() { self.response.grpc_status() } else { None };
         let outcome = grpc_status.map_or(class.outcome(), |status| deadline.attempt_outcome(status));
         ClassifiedResponse { class, grpc_status, outcome, latency }
+    }
+
+    /// Returns `true` if an application sheds load. Its callers have not asked the mesh for retries, which would
+    /// multiply that load.
+    fn asks_mesh_for_pause(&self) -> bool {
+        let fields = &self.response.fields;
+        MeshListenerName::parse(&self.upstream.listener).is_some()
+            && fields.get("retry-after").is_some()
+            && fields.get(UNPROCESSED_HEADER).is_none()
     }
 
     fn is_grpc_response(&self) -> bool {
@@ -635,7 +663,11 @@ impl Forwarder<'_> {
     fn required_protocol(&self, pool: &ConnectionPool) -> RequiredProtocol {
         let request = self.upstream_request.request;
         match pool.backend.protocol.unwrap_or_default() {
-            BackendProtocol::Http2 if request.needs_upgrade() => RequiredProtocol::Http1,
+            BackendProtocol::Http2
+                if request.needs_upgrade() || self.client.context.peer.is_passed_through.get() =>
+            {
+                RequiredProtocol::Http1
+            }
             BackendProtocol::Http2 => RequiredProtocol::Http2,
             _ if self.requires_http1 => RequiredProtocol::Http1,
             _ if pool.backend.protocol.is_none() && self.client.stream.transport.is_downstream_http2() => {

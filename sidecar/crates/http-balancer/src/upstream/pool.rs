@@ -3,8 +3,10 @@
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
+    collections::BTreeMap,
     future::poll_fn,
     io,
+    net::IpAddr,
     rc::{Rc, Weak},
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
@@ -15,7 +17,7 @@ use crds::{config::BackendProtocol, mesh::EdgeProtocol};
 use futures::FutureExt;
 use sidecar_core::balance::{AttemptOutcome, Backend, OpenConnectionGuard};
 use sidecar_net as net;
-use sidecar_net::{HopChain, Keepalive, NegotiatedProtocol, Stream};
+use sidecar_net::{HopChain, Keepalive, NegotiatedProtocol, Stream, mesh::Caller};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{
@@ -34,6 +36,9 @@ use crate::{
 
 /// Maximum number of idle connections per backend and worker.
 const MAX_IDLE_CONNECTIONS: usize = 256;
+
+/// Maximum number of the mesh's callers for which one worker keeps connections to a backend.
+const MAX_CALLER_POOLS: usize = 1024;
 
 /// A request fails after it has opened this many HTTP/2 connections on which the backend allows zero
 /// concurrent streams.
@@ -89,6 +94,9 @@ pub(crate) struct ConnectionPool {
     /// backend is itself a listener of this process, each connection carries its chain so that the backend
     /// can detect loops.
     pools_by_hop_chain: RefCell<Vec<Rc<Self>>>,
+    /// The IP address that the backend sees as the source of this pool's connections, if it is not the sidecar's.
+    caller: Cell<Option<IpAddr>>,
+    pools_by_caller: RefCell<BTreeMap<IpAddr, Rc<Self>>>,
 }
 
 struct IdleConnection {
@@ -139,6 +147,8 @@ impl ConnectionPool {
             closed: Cell::new(false),
             hop_chain: Arc::clone(hops),
             pools_by_hop_chain: RefCell::default(),
+            caller: Cell::new(None),
+            pools_by_caller: RefCell::default(),
         })
     }
 
@@ -152,6 +162,33 @@ impl ConnectionPool {
         let pool = Self::new(&self.backend, &self.hop_chain.with_previous(Some(hops)), &self.context);
         pool.closed.set(self.closed.get());
         chained_pools.push(Rc::clone(&pool));
+        pool
+    }
+
+    /// Returns the pool whose connections show the application the IP address of `caller`, where that is possible.
+    #[inline]
+    pub(super) fn pool_for_caller(self: Rc<Self>, caller: Option<&Caller>) -> Rc<Self> {
+        match caller.and_then(|caller| caller.addresses().source_for(&self.backend.address)) {
+            Some(source) => self.pool_for_source(source),
+            None => self,
+        }
+    }
+
+    fn pool_for_source(&self, source: IpAddr) -> Rc<Self> {
+        let mut pools = self.pools_by_caller.borrow_mut();
+        if let Some(pool) = pools.get(&source) {
+            return Rc::clone(pool);
+        }
+        if pools.len() >= MAX_CALLER_POOLS
+            && let Some(&evicted) = pools.keys().nth(fastrand::usize(..pools.len()))
+        {
+            // The requests that still use the pool keep it alive.
+            pools.remove(&evicted);
+        }
+        let pool = Self::new(&self.backend, &self.hop_chain, &self.context);
+        pool.closed.set(self.closed.get());
+        pool.caller.set(Some(source));
+        pools.insert(source, Rc::clone(&pool));
         pool
     }
 
@@ -345,7 +382,10 @@ impl ConnectionPool {
         };
         let started = Instant::now();
         let offered = net::alpn_protocols(Some(protocol));
-        let target = self.backend.target_with_hops(EdgeProtocol::Http, &self.hop_chain);
+        let target = self
+            .backend
+            .target_with_hops(EdgeProtocol::Http, &self.hop_chain)
+            .on_behalf_of(self.caller.get());
         let connected = net::connect(target, offered, &[], connect_timeout).await;
         let opened = connected.and_then(|stream| {
             stream.socket().enable_keepalive(&Keepalive::default())?;
@@ -425,10 +465,12 @@ impl ConnectionPool {
         self.idle.borrow_mut().retain_mut(|idle| idle.is_reusable(now, effective));
         self.http2.evict_idle(now, effective);
         self.retire_plaintext();
-        self.pools_by_hop_chain.borrow_mut().retain(|pool| {
+        let evict_and_keep = |pool: &Rc<Self>| {
             pool.evict_idle(now, keep_alive);
             Rc::strong_count(pool) > 1 || !pool.is_empty()
-        });
+        };
+        self.pools_by_hop_chain.borrow_mut().retain(evict_and_keep);
+        self.pools_by_caller.borrow_mut().retain(|_, pool| evict_and_keep(pool));
     }
 
     /// Closes idle connections, oldest first, while other requests are blocked by the backend's connection
@@ -436,6 +478,7 @@ impl ConnectionPool {
     pub(super) fn close_idle_for_waiters(&self) {
         while self.backend.has_request_waiting_for_connection() && self.close_one_idle() {}
         self.pools_by_hop_chain.borrow().iter().for_each(|pool| pool.close_idle_for_waiters());
+        self.pools_by_caller.borrow().values().for_each(|pool| pool.close_idle_for_waiters());
     }
 
     /// Closes one idle connection. Returns `false` if there is none.
@@ -464,6 +507,7 @@ impl ConnectionPool {
         self.idle.borrow_mut().clear();
         self.http2.close();
         self.pools_by_hop_chain.take().iter().for_each(|pool| pool.close());
+        self.pools_by_caller.take().values().for_each(|pool| pool.close());
     }
 }
 

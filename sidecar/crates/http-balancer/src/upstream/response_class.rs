@@ -11,7 +11,7 @@ pub(crate) const MAX_INSPECTED_BODY_BYTES: usize = 4 * 1024;
 pub(crate) enum ResponseClass {
     /// The backend handled the request, even if it answered with a client error.
     Served,
-    /// S3 is throttling the client. The response is forwarded and is not a backend failure.
+    /// The server is throttling the client. The response is forwarded and is not a backend failure.
     SlowDown,
     /// A server error that the request itself may have caused, such as 500.
     Failed,

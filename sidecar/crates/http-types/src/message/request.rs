@@ -409,6 +409,27 @@ impl RequestHead {
         self.requests_upgrade && !self.fields.values_by_kind(ProxyHeader::Upgrade).all(is_tls)
     }
 
+    /// Returns `true` if WebSocket is the only protocol that the client offers to switch to.
+    pub fn offers_only_websocket(&self) -> bool {
+        self.fields
+            .values_by_kind(ProxyHeader::Upgrade)
+            .all(|protocol| protocol.eq_ignore_ascii_case(b"websocket"))
+    }
+
+    /// Returns `true` if the client depends on an upgrade to h2c, as Docker's does. The standard offer, which has
+    /// `HTTP2-Settings`, is optional.
+    pub fn needs_h2c_upgrade(&self) -> bool {
+        self.fields.contains_token(ProxyHeader::Upgrade, "h2c") && self.fields.get("http2-settings").is_none()
+    }
+
+    /// Returns `true` if forwarding would change the meaning of an HTTP/1 request. A forward proxy needs the URL
+    /// that [`Self::write`] reduces to a path.
+    pub fn is_changed_by_forwarding(&self) -> bool {
+        let drops_upgrade = !self.requests_upgrade
+            && self.fields.values_by_kind(ProxyHeader::Upgrade).any(|protocol| !protocol.is_empty());
+        self.authority.is_some() || drops_upgrade && self.fields.get("http2-settings").is_none()
+    }
+
     /// Calls `add` with each header to send to an HTTP/2 backend. `Host` is left out in favor of
     /// `:authority`.
     pub fn for_each_http2_field<'a>(&'a self, edits: RequestEdits<'a>, mut add: impl FnMut(HeaderField<'a>)) {

@@ -53,7 +53,7 @@ pub enum Rejection {
     /// `has_token` is set if the client authenticated with a bearer token.
     #[error("access denied: the client is authenticated, but no allow rule matches it")]
     Forbidden { has_token: bool },
-    /// The `allow` rules of the backend's mesh do not admit this pod.
+    /// The mesh's `allow` rules do not admit the caller or its request.
     #[error("access denied by the mesh\n{attempts}")]
     MeshDenied { attempts: String },
     #[error("token verification keys have not been fetched yet; see the sidecar's log for the cause")]

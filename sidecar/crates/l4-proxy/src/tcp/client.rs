@@ -82,8 +82,9 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, mut accepted: AcceptedConnectio
         }
         // The connect future is large. Box it so that its memory is freed once the connection is established.
         let connection = Box::pin(async {
+            let mesh_call = client.mesh_caller().map(|caller| *caller.addresses());
             let mut waiting = WaitingClient::new(&mut client, &startup, speaks_postgres);
-            ConnectRace::new(&worker, &settings, addresses, hops, startup.requests_tls, &mut tried)
+            ConnectRace::new(&worker, &settings, addresses, hops, startup.requests_tls, mesh_call, &mut tried)
                 .connect(&mut waiting)
                 .await
         })

@@ -15,7 +15,7 @@ use sidecar_core::balance::{
 use sidecar_net as net;
 use sidecar_net::{
     HopChain, Stream,
-    mesh::CallOutcome,
+    mesh::{CallAddresses, CallOutcome},
     postgres::send_ssl_request,
     proxy_protocol::{self, ProxiedAddresses},
 };
@@ -55,6 +55,8 @@ pub(super) struct ConnectRace<'a, 'b> {
     proxy_protocol_header: Vec<u8>,
     /// Whether to forward the client's SSLRequest to each backend.
     forwards_ssl_request: bool,
+    /// Set if the client arrived through the mesh.
+    mesh_call: Option<CallAddresses>,
     tried: &'b mut TriedBackends,
 }
 
@@ -95,6 +97,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
         addresses: Option<ProxiedAddresses>,
         previous_hops: Option<&'b Arc<HopChain>>,
         requests_tls: bool,
+        mesh_call: Option<CallAddresses>,
         tried: &'b mut TriedBackends,
     ) -> Self {
         let hops = worker.loop_detection_hop.with_previous(previous_hops);
@@ -107,6 +110,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
             listener_hops: hops,
             proxy_protocol_header: preface.unwrap_or_default(),
             forwards_ssl_request: requests_tls,
+            mesh_call,
             tried,
         }
     }
@@ -161,6 +165,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
                     &self.listener_hops,
                     &self.proxy_protocol_header,
                     self.forwards_ssl_request,
+                    self.mesh_call,
                     self.settings,
                 ));
             }
@@ -353,10 +358,11 @@ async fn attempt_connect(
     hops: &Arc<HopChain>,
     preface: &[u8],
     requests_tls: bool,
+    mesh_call: Option<CallAddresses>,
     settings: &ConnectionSettings,
 ) -> ConnectAttempt {
     let start = Instant::now();
-    let result = connect_backend(in_flight.backend(), hops, preface, requests_tls, settings).await;
+    let result = connect_backend(in_flight.backend(), hops, preface, requests_tls, mesh_call, settings).await;
     ConnectAttempt { in_flight, result, elapsed: start.elapsed() }
 }
 
@@ -365,10 +371,12 @@ async fn connect_backend(
     hops: &Arc<HopChain>,
     preface: &[u8],
     requests_tls: bool,
+    mesh_call: Option<CallAddresses>,
     settings: &ConnectionSettings,
 ) -> io::Result<(Stream, Option<u8>)> {
     let deadline = Instant::now() + settings.connect_timeout;
-    let target = backend.target_with_hops(EdgeProtocol::Tcp, hops);
+    let caller = mesh_call.and_then(|call| call.source_for(&backend.address));
+    let target = backend.target_with_hops(EdgeProtocol::Tcp, hops).on_behalf_of(caller);
     let mut stream = net::connect(target, &[], preface, settings.connect_timeout).await?;
     stream.socket().set_user_timeout(&settings.keepalive)?;
     if !requests_tls {

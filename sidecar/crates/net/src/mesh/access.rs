@@ -1,115 +1,75 @@
-//! Applies the `allow` rules to callers, both when their tunnel opens and whenever the rules or the trusted
-//! CAs change. A request therefore needs no check of its own.
+//! Applies the access rules to callers, both when they connect and whenever the rules or the trusted CAs
+//! change. A request needs a check of its own only if its caller has [`RequestRules`].
 
-use std::{
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
-    task::Waker,
-};
+use std::sync::{Arc, Weak};
 
-use crds::{
-    config::{MeshAccess, MeshMode},
-    names::spiffe_id,
-};
-use futures::task::AtomicWaker;
+use crds::settings::{MeshAccess, MeshCall, MeshDecision, MeshMode, MeshRequestMatch};
 use parking_lot::Mutex;
-use rustls::pki_types::CertificateDer;
+use tokio::sync::watch;
 
-use super::{EdgeCounters, TunnelHeader};
-use crate::{
-    limits::LogThrottle,
-    tls::{Account, ClientPolicy, ClientPolicyId, PresentedCredentials},
-};
+use super::{CallAddresses, Caller, RequestRules, denial_log};
+use crate::tls::{Account, ClientPolicy, ClientPolicyId, WorkloadIdentity};
 
-/// The authenticated client of an inbound tunnel.
-#[derive(Debug)]
-pub struct Caller {
-    pub(super) account: Account,
-    client_id: Box<str>,
-    port: u16,
-    is_health_check: bool,
-    credentials: PresentedCredentials,
-    edge: Arc<EdgeCounters>,
-    is_denied: AtomicBool,
-    is_revoked: AtomicBool,
-    reader: AtomicWaker,
+/// The facts about this pod that rules can refer to.
+#[derive(Debug, Default)]
+pub struct LocalPod {
+    /// The namespace and name of the ServiceAccount, for as long as there is no certificate.
+    pub account: Option<(String, String)>,
+    pub port_names: Vec<(String, u16)>,
 }
 
-/// The access rules and the callers of all open tunnels. One lock covers both, so that no caller misses a
+/// The traffic that the mode and the rules together accept from a caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    Any,
+    HttpOnly,
+    Nothing,
+}
+
+/// The access rules and the callers of all open connections. One lock covers both, so that no caller misses a
 /// change.
-#[derive(Default)]
 pub(super) struct AccessControl {
+    identity: WorkloadIdentity,
+    pod: LocalPod,
     state: Mutex<AccessState>,
-    log_throttle: LogThrottle,
+    rule_changes: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct AccessState {
     rules: MeshAccess,
     callers: Vec<Weak<Caller>>,
+    /// The distinct lists of requests that `rules` have yielded, so that each is compiled only once.
+    request_lists: Vec<Arc<[MeshRequestMatch]>>,
     /// The CAs that the callers were last verified against.
     verified_policy: Option<ClientPolicyId>,
 }
 
-impl Caller {
-    pub(super) fn new(
-        account: Account,
-        chain: &[CertificateDer<'static>],
-        header: &TunnelHeader,
-        edge: Arc<EdgeCounters>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            client_id: spiffe_id(&account.trust_domain, &account.namespace, &account.name).into(),
-            account,
-            port: header.port,
-            is_health_check: header.is_health_check,
-            credentials: PresentedCredentials::new(Some(chain)),
-            edge,
-            is_denied: AtomicBool::new(false),
-            is_revoked: AtomicBool::new(false),
-            reader: AtomicWaker::new(),
-        })
+impl AccessControl {
+    pub(super) fn new(identity: WorkloadIdentity, pod: LocalPod) -> Self {
+        Self { identity, pod, state: Mutex::default(), rule_changes: watch::Sender::new(()) }
     }
 
-    /// Returns the caller's SPIFFE ID.
-    pub fn client_id(&self) -> &str {
-        &self.client_id
+    pub(super) fn rule_changes(&self) -> watch::Receiver<()> {
+        self.rule_changes.subscribe()
     }
 
-    pub fn edge(&self) -> &Arc<EdgeCounters> {
-        &self.edge
-    }
-
-    /// Returns `true` if the rules do not admit the caller. In Permissive mode, it is served anyway.
-    pub fn is_denied(&self) -> bool {
-        self.is_denied.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn is_revoked(&self) -> bool {
-        self.is_revoked.load(Ordering::Acquire)
-    }
-
-    pub(super) fn wake_on_revocation(&self, waker: &Waker) {
-        self.reader.register(waker);
-        if self.is_revoked() {
-            self.reader.wake();
+    pub(super) fn admission(&self, account: Option<&Account>, addresses: &CallAddresses) -> Admission {
+        let rules = &self.state.lock().rules;
+        if rules.mode == MeshMode::Permissive {
+            return Admission::Any;
+        }
+        match self.decide(rules, account, addresses) {
+            MeshDecision::Allow => Admission::Any,
+            MeshDecision::Requests(_) => Admission::HttpOnly,
+            MeshDecision::Deny => Admission::Nothing,
         }
     }
 
-    pub(super) fn revoke(&self) {
-        self.is_revoked.store(true, Ordering::Release);
-        self.reader.wake();
-    }
-}
-
-impl AccessControl {
-    /// Returns `true` if the caller may reach a pod that runs as `local`. From then on, it is revoked when
-    /// that changes.
-    pub(super) fn admit(&self, caller: &Arc<Caller>, local: &Account) -> bool {
+    /// Returns `true` if the caller may reach this pod. From then on, it is revoked when that changes.
+    pub(super) fn admit(&self, caller: &Arc<Caller>) -> bool {
         let mut state = self.state.lock();
-        let is_admitted = self.evaluate(&state.rules, caller, local);
+        let is_admitted = self.evaluate(&mut state, caller);
         if is_admitted {
             if state.callers.len() == state.callers.capacity() {
                 state.callers.retain(|caller| caller.strong_count() > 0);
@@ -119,49 +79,114 @@ impl AccessControl {
         is_admitted
     }
 
-    /// Replaces the rules and revokes the callers that they reject. Without an identity (`local`), there are
-    /// no callers yet.
-    pub(super) fn set_rules(&self, rules: &MeshAccess, local: Option<&Account>) {
+    /// Replaces the rules and revokes the callers that they reject.
+    pub(super) fn set_rules(&self, rules: &MeshAccess) {
         let mut state = self.state.lock();
         state.rules.clone_from(rules);
-        for caller in state.callers.iter().filter_map(Weak::upgrade) {
-            if !local.is_some_and(|local| self.evaluate(rules, &caller, local)) {
+        state.request_lists.clear();
+        for caller in state.open_callers() {
+            if !self.evaluate(&mut state, &caller) {
                 caller.revoke();
             }
         }
+        self.rule_changes.send_replace(());
+    }
+
+    pub(super) fn open_callers(&self) -> Vec<Arc<Caller>> {
+        self.state.lock().open_callers()
     }
 
     /// Revokes the callers whose CA is no longer trusted, if `policy` has changed since the last call.
     pub(super) fn verify_certificates(&self, policy: &ClientPolicy) {
-        let callers = {
-            let mut state = self.state.lock();
-            if state.verified_policy.replace(policy.id()) == Some(policy.id()) {
-                return;
-            }
-            state.callers.clone()
-        };
-        for caller in callers.iter().filter_map(Weak::upgrade) {
-            if let Err(error) = policy.verify(&caller.credentials) {
-                if self.log_throttle.should_log() {
-                    tracing::warn!(caller = %caller.account, %error, "closing tunnels whose certificate is no longer trusted");
-                }
+        if self.state.lock().verified_policy.replace(policy.id()) == Some(policy.id()) {
+            return;
+        }
+        for caller in self.open_callers() {
+            if let Some(Err(error)) = caller.identity().map(|identity| policy.verify(&identity.credentials)) {
+                denial_log::warn(format_args!(
+                    "closing tunnels whose certificate is no longer trusted: {caller}: {error}"
+                ));
                 caller.revoke();
             }
         }
     }
 
-    /// Records whether the rules admit the caller, and returns `false` if it must be rejected.
-    fn evaluate(&self, rules: &MeshAccess, caller: &Caller, local: &Account) -> bool {
-        let account = &caller.account;
-        let port = caller.port;
-        let is_denied = !rules.allows(&account.namespace, &account.name, &local.name, port);
-        caller.is_denied.store(is_denied, Ordering::Relaxed);
-        let is_rejected = is_denied && rules.mode == MeshMode::Strict;
-        // Every pod of a policy checks the backends of its listeners, including those that it never calls.
-        if is_denied && !caller.is_health_check && self.log_throttle.should_log() {
-            let effect = if is_rejected { "rejecting the call" } else { "Strict mode would reject the call" };
-            tracing::warn!("mesh.allow does not let {account} call {local} on port {port}; {effect}");
+    /// Records how much the rules allow the caller, and returns `false` if it must be rejected.
+    fn evaluate(&self, state: &mut AccessState, caller: &Caller) -> bool {
+        let is_enforced = state.rules.mode == MeshMode::Strict;
+        let account = caller.identity().map(|identity| &identity.account);
+        let mut restriction = "";
+        match self.decide(&state.rules, account, &caller.addresses) {
+            MeshDecision::Allow => caller.allow(None),
+            MeshDecision::Requests(requests) => {
+                let matches = intern(&mut state.request_lists, &requests);
+                caller.allow(Some(RequestRules { matches, is_enforced }));
+                restriction = " with anything but HTTP";
+            }
+            MeshDecision::Deny => caller.deny(),
         }
-        !is_rejected
+        if !caller.is_denied() {
+            return true;
+        }
+        if account.is_some() {
+            let (namespace, name) = self.local_account();
+            caller.log_denial(format_args!("call {namespace}/{name}{restriction}"), is_enforced);
+        } else if is_enforced {
+            log_rejected_plaintext(&caller.addresses);
+        }
+        !is_enforced
     }
+
+    fn decide<'a>(
+        &self,
+        rules: &'a MeshAccess,
+        account: Option<&Account>,
+        addresses: &CallAddresses,
+    ) -> MeshDecision<'a> {
+        let (namespace, name) = self.local_account();
+        // No rule would name an unknown account, which would admit every identity.
+        if name.is_empty() && account.is_some() {
+            return MeshDecision::Deny;
+        }
+        rules.decide(&MeshCall {
+            caller: account.map(|account| (&*account.namespace, &*account.name)),
+            source: Some(addresses.source.ip()),
+            callee: (&namespace, &name),
+            port: addresses.destination.port(),
+            port_names: &self.pod.port_names,
+        })
+    }
+
+    /// Returns this pod's namespace and account, which are empty if they are unknown.
+    fn local_account(&self) -> (String, String) {
+        let certified = self.identity.account().map(|account| (account.namespace, account.name));
+        certified.or_else(|| self.pod.account.clone()).unwrap_or_default()
+    }
+}
+
+impl AccessState {
+    fn open_callers(&self) -> Vec<Arc<Caller>> {
+        self.callers.iter().filter_map(Weak::upgrade).collect()
+    }
+}
+
+pub(super) fn log_rejected_plaintext(addresses: &CallAddresses) {
+    denial_log::warn(format_args!(
+        "rejecting a plaintext connection from {} to port {}; mesh the caller, or admit it with mesh.open or \
+         with networks in mesh.allow",
+        addresses.source.ip(),
+        addresses.destination.port()
+    ));
+}
+
+fn intern(
+    lists: &mut Vec<Arc<[MeshRequestMatch]>>,
+    requests: &[&MeshRequestMatch],
+) -> Arc<[MeshRequestMatch]> {
+    if let Some(list) = lists.iter().find(|list| list.iter().eq(requests.iter().copied())) {
+        return Arc::clone(list);
+    }
+    let list = requests.iter().copied().cloned().collect();
+    lists.push(Arc::clone(&list));
+    list
 }

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{AsyncTcpStream, Socket, buffer::Buffer, buffer::SMALL_BUFFER_SIZE};
 
 /// A client that is silent for this long may be waiting for the server to speak first.
-const SILENCE_TIMEOUT: Duration = Duration::from_millis(50);
+pub const SILENCE_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long an incomplete request line may take to arrive.
-const REQUEST_LINE_TIMEOUT: Duration = Duration::from_millis(250);
+pub(super) const REQUEST_LINE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Peeked bytes keep the socket readable, so the rest of a request line has to be polled for.
 const REQUEST_LINE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const HTTP2_PREFACE_LINE: &[u8] = b"PRI * HTTP/2.0\r\n";
@@ -42,6 +42,7 @@ pub async fn is_http_once_either_speaks(client: &AsyncTcpStream, server: &mut So
         match server {
             Socket::Tcp(server) => peek(server, is_settings_frame).await.unwrap_or(false),
             Socket::Tunnel(tunnel) => tunnel.session.peek().await.is_ok_and(is_settings_frame),
+            Socket::Plaintext(_) => false,
             Socket::Unix(server) => {
                 drop(server.readable().await);
                 false

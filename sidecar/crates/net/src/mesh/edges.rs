@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crds::mesh::{Edge, EdgeKey, EdgeProtocol, EdgeStats, EdgeTransport, LATENCY_BOUNDS_MICROS};
+use crds::mesh::{Direction, Edge, EdgeKey, EdgeProtocol, EdgeStats, EdgeTransport, LATENCY_BOUNDS_MICROS};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -20,6 +20,9 @@ const SNAPSHOT_COUNT: usize = 7;
 const MAX_IDLE_SNAPSHOTS: u32 = 60;
 /// Further edges are counted together under [`OVERFLOW_NAME`], so that callers cannot exhaust the memory.
 const MAX_EDGES: usize = 1024;
+/// With this many edges, further plaintext callers are counted together. A public port has any number of them,
+/// and they must leave room for the callers that have an identity.
+const MAX_EDGES_FOR_ADDRESSES: usize = MAX_EDGES / 4;
 const OVERFLOW_NAME: &str = "other";
 const MAX_FAILED_METHODS: usize = 16;
 const MAX_METHOD_LEN: usize = 200;
@@ -158,6 +161,10 @@ impl Default for EdgeTable {
 
 impl TableState {
     fn entry(&mut self, mut key: EdgeKey) -> &mut TrackedEdge {
+        let is_address = key.direction == Direction::Inbound && key.transport != EdgeTransport::Tls;
+        if is_address && self.edges.len() >= MAX_EDGES_FOR_ADDRESSES && !self.edges.contains_key(&key) {
+            OVERFLOW_NAME.clone_into(&mut key.peer);
+        }
         if self.edges.len() >= MAX_EDGES && !self.edges.contains_key(&key) {
             key =
                 EdgeKey { peer: OVERFLOW_NAME.to_owned(), service: OVERFLOW_NAME.to_owned(), port: 0, ..key };
@@ -243,8 +250,6 @@ fn subtract(stats: &mut EdgeStats, earlier: &EdgeStats) {
 
 #[cfg(test)]
 mod tests {
-    use crds::mesh::Direction;
-
     use super::*;
 
     fn key(port: u16, transport: EdgeTransport) -> EdgeKey {
@@ -293,6 +298,17 @@ mod tests {
         assert_eq!(recent(&table), []);
         (0..MAX_IDLE_SNAPSHOTS).for_each(|_| table.take_snapshot(Vec::new()));
         assert!(table.totals().is_empty());
+    }
+
+    #[test]
+    fn plaintext_callers_leave_room_for_identities() {
+        let table = EdgeTable::default();
+        for index in 0..2000 {
+            let peer = format!("fd00::{index}");
+            table.get(EdgeKey { direction: Direction::Inbound, peer, ..key(80, EdgeTransport::Plaintext) });
+        }
+        table.get(key(80, EdgeTransport::Tls)).record(&CallOutcome::default());
+        assert_eq!(table.recent().1[0].key, key(80, EdgeTransport::Tls));
     }
 
     #[test]

@@ -7,6 +7,8 @@ use futures::FutureExt;
 use super::{
     TunnelHeader,
     detect::{Detection, classify, is_settings_frame},
+    header_scan::ClientIdScan,
+    sniff::{self, Opening},
 };
 
 /// Checks that an accepted header survives a round trip, and that no byte after it is consumed.
@@ -19,6 +21,25 @@ pub fn tunnel_header(bytes: &[u8]) {
     assert_eq!(bytes.len() - unread, 16 + usize::from(u16::from_be_bytes([bytes[14], bytes[15]])));
     assert!(header.service.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"' && byte != b'\\'));
     assert_eq!(read(&[&header.encode().unwrap(), &b"GET"[..]].concat()), Some((header, 3)));
+}
+
+/// Checks that only a ClientHello opens a tunnel, however it is split into packets, and that a request's first
+/// packet never exempts it from the search for the identity header.
+pub fn inbound_opening(bytes: &[u8]) {
+    let bytes = &bytes[..bytes.len().min(2048)];
+    let result = sniff::classify(bytes);
+    assert!(result != Some(Opening::Tunnel) || bytes.starts_with(b"\x16\x03"));
+    for length in 1..bytes.len() {
+        let early = sniff::classify(&bytes[..length]);
+        match result {
+            Some(Opening::Tunnel) => assert!(early.is_none() || early == result, "{early:?} at {length}"),
+            Some(Opening::Http) => assert!(matches!(early, Some(Opening::PartialLine | Opening::Http))),
+            _ => assert_ne!(early, Some(Opening::Http)),
+        }
+    }
+    let mut scan = ClientIdScan::default();
+    let is_found = bytes.chunks(3).any(|chunk| scan.finds_header(chunk));
+    assert_eq!(is_found, ClientIdScan::default().finds_header(bytes));
 }
 
 /// Checks that the result does not depend on how the bytes were split into packets.

@@ -1,5 +1,7 @@
 //! Finds the identity header in HTTP/1 traffic that is relayed without being parsed.
 
+use super::{Caller, denial_log};
+
 const HEADER_START: &[u8] = b"\nsidecar-client-id";
 
 /// A search that continues across reads. Like many servers, it ignores case and the kind of punctuation.
@@ -9,6 +11,18 @@ pub(super) struct ClientIdScan {
 }
 
 impl ClientIdScan {
+    /// Revokes the caller and returns `true` if its next bytes contain the header.
+    pub(super) fn revokes(&mut self, caller: &Caller, bytes: &[u8]) -> bool {
+        let is_found = self.finds_header(bytes);
+        if is_found {
+            denial_log::warn(format_args!(
+                "resetting a connection because {caller} has set sidecar-client-id; remove the header"
+            ));
+            caller.revoke();
+        }
+        is_found
+    }
+
     /// Returns `true` if `bytes` complete the header's name at the start of a line.
     pub(super) fn finds_header(&mut self, bytes: &[u8]) -> bool {
         bytes.iter().any(|byte| {

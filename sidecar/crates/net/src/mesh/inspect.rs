@@ -10,8 +10,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::{
     Tunnel,
     detect::{Detection, classify, is_settings_frame, peek},
+    header_scan::ClientIdScan,
 };
-use crate::Stream;
+use crate::{Socket, Stream};
 
 /// The size of a TLS record, so that a first message is not split.
 const MAX_FIRST_LINE_LEN: usize = 16 * 1024;
@@ -25,8 +26,9 @@ enum Content {
 }
 
 /// Waits until either side reveals the protocol. If it is HTTP, the tunnel is rewound to its start, and
-/// `application` must be dropped. Otherwise, both are ready to be relayed.
-pub async fn carries_http(tunnel: &mut Tunnel, application: &mut Stream) -> io::Result<bool> {
+/// `application` must be dropped. Otherwise, both are ready to be relayed. Returns `None` if the caller has left
+/// without a word, as a sidecar does when its silent client turns out to speak HTTP.
+pub async fn carries_http(tunnel: &mut Tunnel, application: &mut Stream) -> io::Result<Option<bool>> {
     let mut received = Vec::with_capacity(MAX_FIRST_LINE_LEN);
     let mut forwarded = 0;
     let content = loop {
@@ -38,6 +40,9 @@ pub async fn carries_http(tunnel: &mut Tunnel, application: &mut Stream) -> io::
                 break if is_http2? { Content::Http } else { Content::Opaque };
             }
         };
+        if received.is_empty() {
+            return Ok(None);
+        }
         if let Some(content) = classify_first_line(&received) {
             break content;
         }
@@ -52,7 +57,31 @@ pub async fn carries_http(tunnel: &mut Tunnel, application: &mut Stream) -> io::
     }
     let is_http = matches!(content, Content::Http);
     tunnel.put_back(if is_http { &received } else { &received[forwarded..] });
-    Ok(is_http)
+    Ok(Some(is_http))
+}
+
+/// Waits for a tunnel's first bytes, and returns `false` if they cannot be a request.
+pub async fn may_start_request(tunnel: &mut Tunnel) -> io::Result<bool> {
+    tunnel.session.peek().await.map(may_be_http)
+}
+
+/// Prepares to relay the rest of a client's HTTP connection unparsed, starting with the bytes in `buffered`.
+/// Returns `false` if that would let the client evade the access rules or choose its identity.
+pub fn try_stop_parsing(client: &mut Stream, buffered: &[u8]) -> bool {
+    let Some(caller) = client.mesh_caller().cloned() else { return true };
+    let slot = match client {
+        Stream::Plain(Socket::Tunnel(tunnel)) => &mut tunnel.client_id_scan,
+        Stream::Plain(Socket::Plaintext(connection)) => &mut connection.client_id_scan,
+        _ => return false,
+    };
+    let mut scan = ClientIdScan::default();
+    let is_allowed = !scan.finds_header(buffered) && caller.try_stop_parsing();
+    *slot = is_allowed.then_some(scan);
+    is_allowed
+}
+
+pub(super) fn may_be_http(bytes: &[u8]) -> bool {
+    !matches!(classify_first_line(bytes), Some(Content::Opaque))
 }
 
 /// Returns `None` if more bytes are needed. Accepts request lines as leniently as RFC 9112 lets a server.

@@ -5,7 +5,10 @@
 //! a [`Socket`](crate::Socket), so everything that works over TCP works inside it.
 
 mod access;
+mod address_peers;
+mod caller;
 mod client;
+mod denial_log;
 pub mod detect;
 mod edges;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -13,19 +16,30 @@ pub mod fuzzing;
 mod header;
 mod header_scan;
 mod inspect;
+mod lookups;
 mod peer;
+mod plaintext;
+mod plan;
 mod server;
+pub mod sniff;
 mod tunnel;
 
-pub use access::Caller;
+pub use access::{Admission, LocalPod};
+pub use address_peers::AddressPeers;
+pub use caller::{CallAddresses, Caller, RequestRules};
 pub use client::TunnelClient;
 pub use edges::{CallOutcome, EdgeCounters, EdgeTable, OpenEdgeGuard};
 pub use header::{TunnelHeader, TunnelProtocol, TunnelReply};
-pub use inspect::carries_http;
+pub use inspect::{carries_http, may_start_request, try_stop_parsing};
+pub use lookups::{Lookup, LookupStatus, Lookups, MissingSlice, Subscription};
 pub(crate) use peer::TunnelCall;
-pub use peer::{TunnelPeer, TunnelRoute, TunnelTarget, is_denial};
+pub use peer::{TunnelPeer, TunnelRoute, is_denial};
+pub use plaintext::PlaintextConnection;
+pub use plan::TunnelTarget;
 pub use server::{TunnelRequest, TunnelServer};
 pub use tunnel::Tunnel;
 
 /// The ALPN protocol of a tunnel. It keeps tunnels apart from listeners that use the same identities.
 const ALPN: &[&[u8]] = &[b"sidecar-mesh/1"];
+/// The ALPN protocol of a tunnel to the application's own port.
+const SAME_PORT_ALPN: &[&[u8]] = &[b"sidecar-mesh/2"];

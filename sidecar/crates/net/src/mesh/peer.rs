@@ -1,46 +1,39 @@
-//! Chooses between a tunnel and plaintext for the connections to one pod.
+//! Carries out the [plan](super::plan) for the connections to one destination, and counts them.
 //!
-//! Sidecars are not discovered: a client simply tries the tunnel. In Permissive mode it falls back to
-//! plaintext and retries in the background, unless the pod has answered a tunnel before. Strict mode has no
-//! fallback, so stale discovery data cannot downgrade a call.
+//! In Permissive mode, a client whose tunnel fails uses plaintext and retries in the background, unless the pod
+//! has answered a tunnel before. Strict mode has no such fallback, so stale answers cannot downgrade a call.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
-use crds::{
-    mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport},
-    names::{ADMIN_PORT, MESH_REDIRECT_PORT},
-};
+use crds::mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     CallOutcome, EdgeCounters, OpenEdgeGuard, Tunnel, TunnelClient, TunnelHeader, TunnelProtocol,
-    TunnelReply,
+    TunnelReply, TunnelTarget,
     client::{AnsweredTunnel, TunnelFailure},
+    plan::{ConnectAction, ConnectPlan, TunnelPlan, TunnelPort},
 };
-use crate::{Socket, connect_tcp::connect_tcp};
+use crate::{
+    Socket,
+    connect_tcp::{TcpOptions, connect_tcp},
+    is_local_address,
+};
 
 const INITIAL_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(15);
 const BACKGROUND_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A backend of a Service, as discovery reports it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct TunnelTarget {
-    /// The Service, as `NAMESPACE/NAME`.
-    pub service: Arc<str>,
-    pub address: SocketAddr,
-    pub pod_uid: Option<Arc<str>>,
-    /// Whether the address is the Service's cluster IP, which has no tunnel port.
-    pub is_cluster_ip: bool,
-}
-
-/// What is known about the tunnel to one backend.
+/// The state of the tunnel to one destination.
 #[derive(Debug)]
 pub struct TunnelPeer {
     client: Arc<TunnelClient>,
     target: TunnelTarget,
+    is_own_address: bool,
+    /// The plan for the target's port, and the client's version when it was made.
+    plan: ArcSwapOption<(u64, Arc<ConnectPlan>)>,
     state: Mutex<PeerState>,
     /// The edge of the latest connection.
     edge: ArcSwapOption<EdgeCounters>,
@@ -51,8 +44,18 @@ pub struct TunnelPeer {
 #[derive(Debug, Clone, Copy)]
 enum PeerState {
     Unknown,
-    Confirmed,
-    Plaintext { reason: EdgeTransport, retry_at: Instant, backoff: Duration },
+    /// Holds the port that worked.
+    Confirmed(TunnelPort),
+    Plaintext {
+        reason: EdgeTransport,
+        retry_at: Instant,
+        backoff: Duration,
+    },
+}
+
+enum TunnelOutcome {
+    Open(Socket),
+    Plaintext(EdgeTransport),
 }
 
 /// The tunnel that a connection takes, and what the connection carries.
@@ -88,7 +91,9 @@ impl TunnelPeer {
     pub fn new(client: Arc<TunnelClient>, target: TunnelTarget) -> Arc<Self> {
         Arc::new(Self {
             client,
+            is_own_address: is_local_address(target.address.ip()),
             target,
+            plan: ArcSwapOption::empty(),
             state: Mutex::new(PeerState::Unknown),
             edge: ArcSwapOption::empty(),
             denied_by: ArcSwapOption::empty(),
@@ -99,21 +104,36 @@ impl TunnelPeer {
         &self.target
     }
 
-    /// Returns `true` if the backend's Service is currently part of the mesh.
+    /// Returns `true` if the destination is known to be part of the mesh.
     pub fn is_meshed(&self) -> bool {
-        self.client.has_service(&self.target.service)
+        !matches!(
+            self.plan().action,
+            ConnectAction::Direct | ConnectAction::Tunnel(TunnelPlan { is_optional: true, .. })
+        )
     }
 
-    /// Waits until a starting sidecar has the certificate that a tunnel to this backend needs.
+    /// Returns `true` if the destination's sidecar also receives its plaintext connections.
+    pub fn captures_plaintext(&self) -> bool {
+        matches!(self.plan().action, ConnectAction::Tunnel(TunnelPlan { port: TunnelPort::Application, .. }))
+    }
+
+    /// Waits until a starting sidecar knows the backend, and has the certificate that a tunnel to it needs.
     pub async fn wait_for_identity(&self) {
         if self.is_meshed() {
             self.client.wait_for_identity().await;
         }
+        self.look_up().await;
     }
 
     /// Returns `true` if existing plaintext connections may be reused. Also retries the tunnel if that is due.
     pub fn may_reuse_plaintext(self: &Arc<Self>) -> bool {
-        !self.is_meshed() || self.may_fall_back() && self.plaintext_reason().is_some()
+        match &self.plan().action {
+            ConnectAction::Direct | ConnectAction::Plaintext(_) => true,
+            ConnectAction::Refuse(_) => false,
+            ConnectAction::Tunnel(tunnel) => {
+                self.may_fall_back(tunnel) && (self.plaintext_reason(tunnel).is_some() || tunnel.is_optional)
+            }
+        }
     }
 
     /// Counts a request or a connection on the edge of the latest connection. A failure counts as denied while
@@ -149,8 +169,7 @@ impl TunnelPeer {
             deadline: Instant::now() + limit,
         };
         let connect_directly = || async {
-            let connected =
-                timeout_at(call.deadline, connect_tcp(&address.into(), address, None, false)).await;
+            let connected = timeout_at(call.deadline, connect_tcp(address, TcpOptions::default())).await;
             connected?.map(Socket::Tcp)
         };
         let result = self.connect(call, connect_directly).await;
@@ -168,93 +187,121 @@ impl TunnelPeer {
         call: TunnelCall,
         connect_directly: impl Fn() -> F,
     ) -> io::Result<Socket> {
-        if !self.is_meshed() {
-            self.edge.store(None);
-            self.denied_by.store(None);
-            return connect_directly().await;
-        }
-        // No tunnel leads to a sidecar's own ports, and its filter leaves them open.
-        if (ADMIN_PORT..=MESH_REDIRECT_PORT).contains(&call.port) {
-            return connect_directly().await;
-        }
-        let may_fall_back = self.may_fall_back();
-        if self.target.is_cluster_ip && !may_fall_back {
-            let message =
-                "the Service's endpoints cannot be read, and Strict mode does not call its cluster IP";
-            return Err(io::Error::new(io::ErrorKind::HostUnreachable, message));
-        }
-        let connect_plaintext = |reason| {
-            let connecting = connect_directly();
-            async move {
-                let socket = connecting.await?;
-                self.switch_edge(call, reason, String::new());
-                io::Result::Ok(socket)
-            }
+        let _ = timeout(call.deadline.saturating_duration_since(Instant::now()) / 2, self.look_up()).await;
+        let plan = match call.port == self.target.address.port() {
+            true => self.plan(),
+            false => Arc::new(self.client.plan(&self.target, call.port, self.is_own_address)),
         };
-        if let Some(reason) = may_fall_back.then(|| self.plaintext_reason()).flatten() {
-            match connect_plaintext(reason).await {
-                // The pod may have closed its plaintext ports, so the tunnel is worth another attempt.
-                Err(error)
-                    if error.kind() == io::ErrorKind::ConnectionRefused && !self.target.is_cluster_ip => {}
-                result => return result,
-            }
-        }
-        match self.open_tunnel(call, may_fall_back).await {
-            Ok(answered) => self.establish(call, answered),
-            // A health check has little time for its handshake, so its failure must not downgrade the calls.
-            Err(TunnelFailure { reason: EdgeTransport::HandshakeFailed, .. })
-                if call.counted_as.is_none() && self.may_fall_back() =>
-            {
-                connect_directly().await
-            }
-            Err(TunnelFailure { reason, error }) if may_fall_back && self.fall_back(reason, &error) => {
-                match connect_plaintext(reason).await {
-                    // The pod has closed its plaintext ports, so the tunnel was probably only slow.
-                    Err(error)
-                        if error.kind() == io::ErrorKind::ConnectionRefused
-                            && reason == EdgeTransport::Blocked =>
-                    {
-                        let answered = self.open_tunnel(call, false).await.map_err(|_| error)?;
-                        self.establish(call, answered)
-                    }
-                    result => result,
+        let reason = match &plan.action {
+            ConnectAction::Direct => return connect_directly().await,
+            ConnectAction::Plaintext(reason) => *reason,
+            ConnectAction::Refuse(cause) => {
+                if self.client.log_throttle.should_log() {
+                    tracing::warn!(destination = %self.target.address, "refusing a call: {cause}");
                 }
+                return Err(io::Error::new(io::ErrorKind::HostUnreachable, *cause));
             }
-            Err(failure) => Err(failure.error),
+            ConnectAction::Tunnel(tunnel) => match self.try_tunnel(call, tunnel).await? {
+                TunnelOutcome::Open(socket) => return Ok(socket),
+                TunnelOutcome::Plaintext(reason) => reason,
+            },
+        };
+        let socket = connect_directly().await.inspect_err(|_| self.end_fallback())?;
+        self.switch_edge(call, reason, String::new());
+        Ok(socket)
+    }
+
+    async fn look_up(&self) {
+        if !self.is_own_address || !self.target.service.is_empty() {
+            self.client.lookups().get_address(self.target.address.ip()).await;
         }
     }
 
-    fn may_fall_back(&self) -> bool {
-        !self.client.is_strict()
-            && !matches!(*self.state.lock(), PeerState::Confirmed)
-            && !self.target.pod_uid.as_ref().is_some_and(|uid| self.client.is_confirmed(uid))
+    fn plan(&self) -> Arc<ConnectPlan> {
+        let version = self.client.version();
+        let cached = self.plan.load();
+        if let Some((_, plan)) = cached.as_deref().filter(|(made_at, _)| *made_at == version) {
+            return Arc::clone(plan);
+        }
+        let plan = Arc::new(self.client.plan(&self.target, self.target.address.port(), self.is_own_address));
+        if cached.as_deref().is_some_and(|(_, previous)| *previous != plan) {
+            self.end_fallback();
+        }
+        if plan.action == ConnectAction::Direct {
+            *self.state.lock() = PeerState::Unknown;
+            self.edge.store(None);
+            self.denied_by.store(None);
+        }
+        self.plan.store(Some(Arc::new((version, Arc::clone(&plan)))));
+        plan
+    }
+
+    async fn try_tunnel(self: &Arc<Self>, call: TunnelCall, plan: &TunnelPlan) -> io::Result<TunnelOutcome> {
+        let may_fall_back = self.may_fall_back(plan);
+        if let Some(reason) = may_fall_back.then(|| self.plaintext_reason(plan)).flatten() {
+            return Ok(TunnelOutcome::Plaintext(reason));
+        }
+        let has_own_port = plan.port == TunnelPort::Sidecar;
+        let TunnelFailure { reason, error } =
+            match self.open_tunnel(call, plan, may_fall_back && has_own_port).await {
+                Ok(answered) => return self.establish(call, answered).map(TunnelOutcome::Open),
+                Err(failure) => failure,
+            };
+        let is_handshake = reason == EdgeTransport::HandshakeFailed;
+        // Plaintext to the same port meets the same firewall and the same sidecar, so it helps only if a
+        // certificate is at fault.
+        let can_help = has_own_port || is_handshake && error.kind() != io::ErrorKind::TimedOut;
+        // Something answered on the sidecar's port, so the address is not outside the mesh after all.
+        let is_forbidden = is_handshake && self.client.is_strict();
+        // A health check has little time for its handshake, so its failure must not downgrade the calls.
+        let is_only_check = is_handshake && call.counted_as.is_none();
+        match self.may_fall_back(plan)
+            && can_help
+            && !is_forbidden
+            && (is_only_check || self.fall_back(reason, &error))
+        {
+            true => Ok(TunnelOutcome::Plaintext(reason)),
+            false => Err(error),
+        }
+    }
+
+    fn may_fall_back(&self, plan: &TunnelPlan) -> bool {
+        (plan.is_optional || !self.client.is_strict())
+            && !matches!(*self.state.lock(), PeerState::Confirmed(_))
+            && !plan.pod_uid.as_ref().is_some_and(|uid| self.client.is_confirmed(uid))
     }
 
     /// Returns why the tunnel is not in use, and retries it in the background if that is due.
-    fn plaintext_reason(self: &Arc<Self>) -> Option<EdgeTransport> {
-        if self.target.is_cluster_ip {
-            return Some(EdgeTransport::ClusterIp);
-        }
+    fn plaintext_reason(self: &Arc<Self>, plan: &TunnelPlan) -> Option<EdgeTransport> {
         let PeerState::Plaintext { reason, retry_at, backoff } = &mut *self.state.lock() else { return None };
         let now = Instant::now();
         if now >= *retry_at {
             *backoff = MAX_RETRY_BACKOFF.min(*backoff * 2);
             *retry_at = now + *backoff;
-            let peer = Arc::clone(self);
+            let (peer, plan) = (Arc::clone(self), plan.clone());
             let deadline = now + BACKGROUND_RETRY_TIMEOUT;
-            let call = TunnelCall { port: 0, protocol: TunnelProtocol::Probe, counted_as: None, deadline };
-            tokio::spawn(async move { drop(peer.open_tunnel(call, false).await) });
+            let port = if plan.port == TunnelPort::Application { self.target.address.port() } else { 0 };
+            let call = TunnelCall { port, protocol: TunnelProtocol::Probe, counted_as: None, deadline };
+            tokio::spawn(async move { drop(peer.open_tunnel(call, &plan, false).await) });
         }
         Some(*reason)
+    }
+
+    /// Makes the next connection try the tunnel again.
+    fn end_fallback(&self) {
+        let mut state = self.state.lock();
+        if matches!(*state, PeerState::Plaintext { .. }) {
+            *state = PeerState::Unknown;
+        }
     }
 
     /// Switches to plaintext. Returns `false` if another connection has confirmed the tunnel in the meantime.
     fn fall_back(&self, reason: EdgeTransport, error: &io::Error) -> bool {
         let mut state = self.state.lock();
-        if matches!(*state, PeerState::Confirmed) {
+        if matches!(*state, PeerState::Confirmed(_)) {
             return false;
         }
-        if matches!(*state, PeerState::Unknown) {
+        if matches!(*state, PeerState::Unknown) && self.client.fallback_log_throttle.should_log() {
             let TunnelTarget { service, address, .. } = &self.target;
             tracing::info!(%service, backend = %address, %error, "calling a backend in plaintext");
         }
@@ -266,31 +313,38 @@ impl TunnelPeer {
     async fn open_tunnel(
         &self,
         call: TunnelCall,
-        may_fall_back: bool,
+        plan: &TunnelPlan,
+        gives_up_early: bool,
     ) -> Result<AnsweredTunnel, TunnelFailure> {
-        let TunnelTarget { service, address, pod_uid, .. } = &self.target;
+        let TunnelTarget { address, pod_uid, .. } = &self.target;
         let header = TunnelHeader {
             port: call.port,
             protocol: call.protocol,
-            service: service.to_string(),
+            service: self.plan().service.to_string(),
             pod_uid: pod_uid.as_deref().map(str::to_owned),
             is_health_check: call.counted_as.is_none(),
         };
-        let answered = self.client.open(address.ip(), &header, call.deadline, may_fall_back).await;
+        let first_port = match *self.state.lock() {
+            PeerState::Confirmed(port) if plan.tries_both_ports => port,
+            _ => plan.port,
+        };
+        let plan = TunnelPlan { port: first_port, ..plan.clone() };
+        let answered = self.client.open(address.ip(), &plan, &header, call.deadline, gives_up_early).await;
         if call.port == address.port() {
             let denial = answered.as_ref().ok().filter(|answered| answered.reply == TunnelReply::Denied);
             self.denied_by.store(denial.map(|denial| Arc::new(denial.server.to_string())));
         }
         let answered = answered?;
-        *self.state.lock() = PeerState::Confirmed;
-        if let Some(uid) = pod_uid {
+        let has_worked = answered.reply == TunnelReply::Accepted && call.counted_as.is_some();
+        *self.state.lock() = PeerState::Confirmed(if has_worked { answered.port } else { first_port });
+        if let Some(uid) = &plan.pod_uid {
             self.client.confirm(uid);
         }
         Ok(answered)
     }
 
     fn establish(&self, call: TunnelCall, answered: AnsweredTunnel) -> io::Result<Socket> {
-        let AnsweredTunnel { session, server, reply } = answered;
+        let AnsweredTunnel { session, server, reply, .. } = answered;
         let port = call.port;
         let edge = self.switch_edge(call, EdgeTransport::Tls, server.to_string());
         let (kind, message) = match reply {
@@ -332,10 +386,13 @@ impl TunnelPeer {
     }
 
     fn find_edge(&self, protocol: EdgeProtocol, transport: EdgeTransport, peer: String) -> Arc<EdgeCounters> {
+        let service = self.plan().service.to_string();
+        let peer =
+            if peer.is_empty() && service.is_empty() { self.target.address.ip().to_string() } else { peer };
         self.client.edges.get(EdgeKey {
             direction: Direction::Outbound,
             peer,
-            service: self.target.service.to_string(),
+            service,
             port: self.target.address.port(),
             protocol,
             transport,

@@ -3,16 +3,14 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::{Arc, LazyLock},
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Caller, OpenEdgeGuard, header_scan::ClientIdScan};
-use crate::{AsyncTcpStream, limits::LogThrottle, tls_session::TlsSession};
-
-static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
+use crate::{AsyncTcpStream, tls_session::TlsSession};
 
 /// One end of an open tunnel. An inbound tunnel fails as soon as its caller's access is revoked.
 #[derive(Debug)]
@@ -22,7 +20,7 @@ pub struct Tunnel {
     _open: Option<OpenEdgeGuard>,
     /// Bytes that were inspected, and that the next reads return.
     unread: Vec<u8>,
-    client_id_scan: Option<ClientIdScan>,
+    pub(super) client_id_scan: Option<ClientIdScan>,
 }
 
 impl Tunnel {
@@ -59,13 +57,9 @@ impl Tunnel {
     }
 
     fn check_for_client_id(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.client_id_scan.as_mut().is_some_and(|scan| scan.finds_header(bytes))
-            && let Some(caller) = &self.caller
+        if let (Some(scan), Some(caller)) = (&mut self.client_id_scan, &self.caller)
+            && scan.revokes(caller, bytes)
         {
-            if LOG_THROTTLE.should_log() {
-                tracing::warn!(caller = %caller.account, "resetting a tunnel whose caller has set sidecar-client-id; remove the header");
-            }
-            caller.revoke();
             self.authorized_session()?;
         }
         Ok(())

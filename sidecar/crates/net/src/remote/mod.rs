@@ -38,6 +38,7 @@ pub struct RemoteEndpoint {
     dns: Arc<dyn DnsResolver>,
     /// Whether `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply.
     honors_proxy_env: bool,
+    uses_mesh: bool,
 }
 
 /// A request to a [`RemoteEndpoint`], with its limits.
@@ -86,13 +87,19 @@ pub fn describe_hyper_error(error: &hyper::Error) -> String {
 impl RemoteEndpoint {
     /// Creates an endpoint. `tls` is required for `https` URLs.
     pub fn new(url: HttpUrl, tls: Option<Arc<TlsClient>>, dns: Arc<dyn DnsResolver>) -> Self {
-        Self { url, tls, dns, honors_proxy_env: false }
+        Self { url, tls, dns, honors_proxy_env: false, uses_mesh: true }
     }
 
     /// Sends requests through the forward proxy that the environment selects for the URL, if any.
     #[must_use]
     pub fn with_proxy(self) -> Self {
         Self { honors_proxy_env: true, ..self }
+    }
+
+    /// Never asks the mesh about the server, for requests that the mesh itself depends on.
+    #[must_use]
+    pub fn outside_mesh(self) -> Self {
+        Self { uses_mesh: false, ..self }
     }
 
     /// Returns the URL for use in messages, without the query, which may contain secrets.
@@ -221,8 +228,12 @@ impl RemoteEndpoint {
         for address in addresses.into_iter().take(MAX_CONNECT_ATTEMPTS) {
             let address = Address::from((address, self.url.port()));
             let peer = self.tls.as_ref().map(|client| TlsPeer::new(Arc::clone(client), &address, Some(host)));
-            match net::connect(ConnectTarget::new(&address, peer.as_ref()), &[b"http/1.1"], &[], limit).await
-            {
+            let target = ConnectTarget::new(&address, peer.as_ref());
+            let connected = match self.uses_mesh {
+                true => net::connect_via_mesh(target, &[b"http/1.1"], limit).await,
+                false => net::connect(target, &[b"http/1.1"], &[], limit).await,
+            };
+            match connected {
                 Ok(stream) => return Ok(stream),
                 Err(error) => last_error = error,
             }

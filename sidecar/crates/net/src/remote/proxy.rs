@@ -101,10 +101,9 @@ impl Proxy {
         let (first, alternate_addresses) = addresses.split_first().ok_or(io::ErrorKind::NotFound)?;
         let tls = self.url.is_secure().then(|| TlsClient::from_ca_bundle(None, true)).transpose();
         let peer = tls.map_err(io::Error::other)?.map(|client| TlsPeer::for_host(Arc::new(client), host));
-        net::connect(
+        net::connect_via_mesh(
             ConnectTarget { alternate_addresses, ..ConnectTarget::new(first, peer.as_ref()) },
             &[b"http/1.1"],
-            &[],
             limit,
         )
         .await

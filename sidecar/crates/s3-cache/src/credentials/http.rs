@@ -329,10 +329,9 @@ impl SdkDialer {
         let peer = if secure { Some(self.tls_state_for_host(host)?) } else { None };
         let target =
             ConnectTarget { alternate_addresses: alternates, ..ConnectTarget::new(first, peer.as_deref()) };
-        net::connect(
+        net::connect_via_mesh(
             target,
             net::alpn_protocols(Some(BackendProtocol::Auto)),
-            &[],
             deadline.saturating_duration_since(Instant::now()),
         )
         .await

@@ -4,7 +4,7 @@
 //! This traffic does not loop back to the sidecar. The redirect rules exempt the sidecar's group ID, and its
 //! resolver ignores hosts file entries that point to the sidecar.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, net::SocketAddr, time::Duration};
 
 use crds::config::ServiceBackend;
 use sidecar_net::dns::DnsResolver;
@@ -86,8 +86,7 @@ impl<'a> ServiceFallback<'a> {
         match (service.cluster_address, &service.headless_dns) {
             (Some(address), _) => {
                 report(format!("its cluster IP {address}"));
-                let endpoint = Endpoint { is_cluster_ip: true, ..Endpoint::new(address) };
-                self.publisher.publish(vec![endpoint], || unavailable_service(service, String::new()));
+                self.publish_cluster_ip(address);
             }
             (None, Some(records)) => {
                 report(format!("DNS name {}", records.host));
@@ -96,6 +95,24 @@ impl<'a> ServiceFallback<'a> {
             (None, None) => self.report_outage(None),
         }
         pending().await
+    }
+
+    /// Reports an outage and publishes the cluster IP at once.
+    pub(super) fn use_cluster_ip(&self, address: SocketAddr) {
+        self.record_error("the operator does not answer either");
+        self.report_outage(Some(format!("its cluster IP {address}")));
+        self.publish_cluster_ip(address);
+    }
+
+    fn publish_cluster_ip(&self, address: SocketAddr) {
+        let endpoint = Endpoint { is_cluster_ip: true, ..Endpoint::new(address) };
+        self.publisher.publish(vec![endpoint], || unavailable_service(self.service, String::new()));
+    }
+
+    /// Waits until the endpoints are next listed.
+    pub(super) async fn wait_for_recovery(&self) {
+        let mut error = self.last_error.subscribe();
+        while error.changed().await.is_ok() && error.borrow().is_some() {}
     }
 
     pub(super) fn record_error(&self, message: &str) {

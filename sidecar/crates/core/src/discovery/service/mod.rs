@@ -3,6 +3,7 @@
 
 pub mod endpoints;
 mod fallback;
+mod lookup;
 pub mod slices;
 
 #[cfg(test)]
@@ -19,14 +20,17 @@ use k8s_openapi::api::{
 use kube::{Api, runtime::watcher};
 
 use self::fallback::FallbackCause;
-pub(super) use self::fallback::{ApiOutage, ServiceFallback};
+pub(super) use self::{
+    fallback::{ApiOutage, ServiceFallback},
+    lookup::ServiceLookup,
+};
 use super::{BackendSetPublisher, Locality};
 use crate::{
     balance::{Endpoint, UnavailableSource},
     kubernetes::{Cluster, WatchErrorKind, WatchUpdate, watch_objects as follow_objects},
 };
 
-pub(super) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// The endpoints that one EndpointSlice or Endpoints object contributes to a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -218,7 +222,7 @@ fn pod_name(target: Option<&ObjectReference>) -> Option<Arc<str>> {
 }
 
 /// Returns the UID in an endpoint's `targetRef`, if it refers to a pod.
-pub(super) fn pod_uid(target: Option<&ObjectReference>) -> Option<Arc<str>> {
+fn pod_uid(target: Option<&ObjectReference>) -> Option<Arc<str>> {
     target.filter(|target| target.kind.as_deref() == Some("Pod"))?.uid.as_deref().map(Arc::from)
 }
 

@@ -223,8 +223,14 @@ impl<'a> RequestLog<'a> {
 impl Drop for RequestLog<'_> {
     fn drop(&mut self) {
         if !self.finished {
-            let is_revoked = self.context.peer.cert_authorization.must_close();
-            self.context.record_failure(if is_revoked { "Revoked" } else { "CutOff" });
+            let peer = &self.context.peer;
+            self.context.record_failure(
+                match (peer.cert_authorization.must_close(), peer.has_disconnected.get()) {
+                    (true, _) => "Revoked",
+                    (false, true) => "ClientGone",
+                    (false, false) => "CutOff",
+                },
+            );
         }
         if let Some(logger) = self.filters.access_log()
             && self.should_log(logger)

@@ -1,0 +1,192 @@
+//! Makes the application's `connect()` fail where it would without the mesh.
+//!
+//! The kernel accepts a redirected connection before the sidecar has dialed anything, which would disable the
+//! client's own failover. So the sidecar tells the kernel which destinations to refuse, and which ones the
+//! application may call directly. The kernel forgets both unless they are repeated.
+
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
+    sync::Arc,
+    time::Duration,
+};
+
+use crds::mesh::{
+    EdgeProtocol,
+    kernel::{DESTINATION_TIMEOUT, SocketPriority, TRANSPARENT_MARKER_ADDRESS},
+    lookup::{LookupAnswer, LookupKey, MAX_EMPTY_SERVICE_PORTS},
+};
+use parking_lot::Mutex;
+use sidecar_net::{
+    ConnectTarget,
+    limits::LogThrottle,
+    mesh::{Lookups, Subscription, TunnelPeer, TunnelRoute},
+    probe_half_open,
+};
+use socket2::{Domain, Socket, Type};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+const MAX_DIRECT_DESTINATIONS: usize = 1024;
+/// The sidecar cannot see whether a direct destination is still in use, so it is redirected again after this time.
+const DIRECT_LIFETIME: Duration = Duration::from_secs(3600);
+const MAX_CLOSED_PORTS: usize = 64;
+const CLOSED_PORT_LIFETIME: Duration = Duration::from_secs(600);
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the application's start waits for the list of empty Services.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The destinations that the kernel does not redirect to the sidecar.
+pub(super) struct KernelDestinations {
+    lookups: Arc<Lookups>,
+    empty_services: Subscription,
+    sets: Mutex<Sets>,
+    log_throttle: LogThrottle,
+}
+
+#[derive(Default)]
+struct Sets {
+    direct: HashMap<SocketAddr, (Subscription, Instant)>,
+    closed_ports: HashSet<SocketAddr>,
+    in_kernel: HashMap<SocketAddr, SocketPriority>,
+}
+
+impl KernelDestinations {
+    /// Fails if the pod lacks the rules. The datagrams would then really be sent.
+    pub(super) fn new(lookups: Arc<Lookups>) -> io::Result<Arc<Self>> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        TcpStream::connect_timeout(
+            &(TRANSPARENT_MARKER_ADDRESS, listener.local_addr()?.port()).into(),
+            PROBE_TIMEOUT,
+        )?;
+        let empty_services = lookups.subscribe(LookupKey::EmptyServices);
+        Ok(Arc::new(Self {
+            lookups,
+            empty_services,
+            sets: Mutex::default(),
+            log_throttle: LogThrottle::default(),
+        }))
+    }
+
+    /// Keeps the kernel up to date until the future is dropped.
+    pub(super) async fn run(self: Arc<Self>) {
+        let mut changes = self.lookups.changes();
+        let mut repeat = interval(DESTINATION_TIMEOUT / 3);
+        repeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = changes.changed() => self.update_kernel(),
+                _ = repeat.tick() => {
+                    self.update_kernel();
+                    self.sets.lock().in_kernel.iter().for_each(|(address, action)| self.send(*address, *action));
+                }
+            }
+        }
+    }
+
+    /// Waits until the kernel refuses the empty Services, because an init container may be about to test one.
+    pub(super) async fn wait_for_empty_services(&self, since: Instant) {
+        let mut answer = self.empty_services.clone();
+        let remaining = STARTUP_TIMEOUT.saturating_sub(since.elapsed());
+        drop(timeout(remaining, answer.wait_for(|lookup| lookup.is_current)).await);
+        self.update_kernel();
+    }
+
+    /// Lets the application call an address directly, for as long as the operator confirms that it is not meshed.
+    pub(super) fn add_direct(&self, address: SocketAddr) {
+        let subscription = self.lookups.subscribe(LookupKey::Address(address.ip()));
+        let mut sets = self.sets.lock();
+        if sets.direct.len() >= MAX_DIRECT_DESTINATIONS
+            && let Some((&oldest, _)) = sets.direct.iter().min_by_key(|(_, (_, added))| *added)
+        {
+            sets.direct.remove(&oldest);
+        }
+        sets.direct.insert(address, (subscription, Instant::now()));
+        drop(sets);
+        self.update_kernel();
+    }
+
+    /// Refuses the connections to a port that has just refused one, until a probe finds it open.
+    pub(super) fn add_closed_port(self: &Arc<Self>, peer: Arc<TunnelPeer>) {
+        let address = peer.target().address;
+        let mut sets = self.sets.lock();
+        if sets.in_kernel.contains_key(&address)
+            || sets.closed_ports.len() >= MAX_CLOSED_PORTS
+            || !sets.closed_ports.insert(address)
+        {
+            return;
+        }
+        drop(sets);
+        self.update_kernel();
+        let destinations = Arc::clone(self);
+        tokio::spawn(async move {
+            let _ = timeout(CLOSED_PORT_LIFETIME, wait_while_refused(&peer)).await;
+            destinations.sets.lock().closed_ports.remove(&address);
+            destinations.update_kernel();
+        });
+    }
+
+    fn update_kernel(&self) {
+        let mut sets = self.sets.lock();
+        sets.direct.retain(|_, (_, added)| added.elapsed() < DIRECT_LIFETIME);
+        let desired = self.desired_actions(&sets);
+        for (address, _) in
+            sets.in_kernel.iter().filter(|(address, action)| desired.get(address) != Some(action))
+        {
+            self.send(*address, SocketPriority::Restore);
+        }
+        for (address, action) in
+            desired.iter().filter(|(address, action)| sets.in_kernel.get(address) != Some(action))
+        {
+            self.send(*address, *action);
+        }
+        sets.in_kernel = desired;
+    }
+
+    fn desired_actions(&self, sets: &Sets) -> HashMap<SocketAddr, SocketPriority> {
+        let refuse = |address: &SocketAddr| (*address, SocketPriority::Refuse);
+        let mut actions: HashMap<_, _> = sets.closed_ports.iter().map(refuse).collect();
+        // In an outage, a Service may gain pods and an address may pass to a meshed pod unnoticed.
+        if self.lookups.is_up_to_date() {
+            for (address, (subscription, _)) in &sets.direct {
+                if subscription.borrow().current_answer() == Some(&LookupAnswer::Unknown) {
+                    actions.insert(*address, SocketPriority::Direct);
+                }
+            }
+            if let Some(LookupAnswer::EmptyServices(addresses)) =
+                self.empty_services.borrow().current_answer()
+            {
+                actions.extend(addresses.iter().take(MAX_EMPTY_SERVICE_PORTS).map(refuse));
+            }
+        }
+        actions
+    }
+
+    fn send(&self, address: SocketAddr, action: SocketPriority) {
+        let socket = Socket::new(Domain::for_address(address), Type::DGRAM.nonblocking(), None);
+        match socket.and_then(|socket| socket.set_priority(action as u32).map(|()| socket)) {
+            // This always fails, because the rule drops the datagram.
+            Ok(socket) => drop(socket.send_to(&[], &address.into())),
+            Err(error) if self.log_throttle.should_log() => {
+                tracing::warn!(%address, ?action, %error, "failed to update the mesh's kernel rules");
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+async fn wait_while_refused(peer: &Arc<TunnelPeer>) {
+    let address = peer.target().address.into();
+    let tunnel = Some(TunnelRoute { peer, protocol: EdgeProtocol::Tcp, is_health_check: true });
+    let target = ConnectTarget { tunnel, ..ConnectTarget::new(&address, None) };
+    let started = Instant::now();
+    loop {
+        sleep((started.elapsed() / 8).clamp(MIN_PROBE_INTERVAL, MAX_PROBE_INTERVAL)).await;
+        let probed = probe_half_open(target, PROBE_TIMEOUT).await;
+        if !probed.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            return;
+        }
+    }
+}

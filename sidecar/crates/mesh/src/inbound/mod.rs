@@ -1,0 +1,91 @@
+//! Serves the connections to this pod: the tunnels of other sidecars and, where kernel rules redirect the
+//! application's ports, plaintext callers too.
+//!
+//! The application is dialed at the address that the caller used, which is the pod's IP. A port that is bound to
+//! the loopback address therefore stays private.
+
+mod application;
+mod redirected;
+mod tunnel;
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use crds::{config::MeshProtocol, mesh::MeshCapture};
+use sidecar_l4_proxy::relay;
+use sidecar_net::{
+    AcceptedConnection, AsyncTcpStream, ConnectionPermit, Socket, is_local_address, mesh::CallAddresses,
+};
+
+use self::application::{Connections, written_listener};
+use super::MeshState;
+
+pub(super) async fn serve(state: Arc<MeshState>, accepted: AcceptedConnection) {
+    let Ok((Socket::Tcp(socket), permit)) = accepted.register() else { return };
+    let Ok(peer) = socket.peer_addr().map(canonical) else { return };
+    // Boxed, so that a long connection does not keep the memory of its handshake.
+    match Box::pin(open(&state, socket, peer, permit)).await {
+        Ok(Some((client, application, _permit))) => {
+            let is_tunnel = client.as_tunnel().is_some();
+            let port = client.local_address().map_or(0, |address| address.port());
+            tokio::select! {
+                () = relay(client.into(), application) => {}
+                // From then on, the application may trust the identity header on this port.
+                () = state.wait_until_declared_http(port), if is_tunnel => {}
+            }
+        }
+        Ok(None) => {}
+        Err(error) => {
+            // A client that only connects and leaves is usually a port scanner or a TCP probe.
+            let is_disconnect =
+                matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
+            if !is_disconnect && state.log_throttle.should_log() {
+                tracing::warn!(%peer, %error, "failed to accept a mesh tunnel");
+            }
+        }
+    }
+}
+
+/// Resets the open tunnels that may no longer continue. Call this periodically.
+pub(super) fn verify_open_tunnels(state: &MeshState) {
+    state.server.verify_open_tunnels(|address| {
+        written_listener(state, address).is_none()
+            && state.declared_protocol(address.port()) == MeshProtocol::Http
+    });
+}
+
+/// Returns both connections if their bytes must be relayed.
+async fn open(
+    state: &MeshState,
+    socket: AsyncTcpStream,
+    source: SocketAddr,
+    permit: ConnectionPermit,
+) -> io::Result<Option<Connections>> {
+    let local = canonical(socket.local_addr()?);
+    let destination = match state.options.capture {
+        MeshCapture::Transparent => socket.original_destination().map_or(local, canonical),
+        _ => local,
+    };
+    let ip = destination.ip();
+    // The rules rewrite a packet before the kernel would drop it for its destination.
+    if ip != local.ip() && (ip.is_loopback() || ip.is_unspecified() || !is_local_address(ip)) {
+        return Err(io::Error::other(format!("{ip} is not an address of this pod")));
+    }
+    let keeps_source = source.ip() != ip && is_routable(source.ip()) && state.keeps_caller_address();
+    let addresses = CallAddresses { source, destination, keeps_source };
+    match destination.port() == local.port() {
+        true => tunnel::open(state, state.server.accept(socket, addresses, false).await?, permit).await,
+        false => redirected::open(state, socket, addresses, permit).await,
+    }
+}
+
+fn is_routable(ip: IpAddr) -> bool {
+    !ip.is_loopback() && !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+}
+
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}

@@ -1,0 +1,150 @@
+//! Serves the tunnels of other sidecars.
+
+use std::{io, sync::Arc};
+
+use crds::mesh::EdgeProtocol;
+use sidecar_net::{
+    AcceptedConnection, ConnectionPermit, Socket, Stream,
+    mesh::{
+        Admission, CallOutcome, Caller, TunnelHeader, TunnelProtocol, TunnelReply, TunnelRequest,
+        carries_http, may_start_request,
+    },
+};
+use tokio::time::timeout;
+
+use super::application::{self, Connections, Delivery, FIRST_BYTES_TIMEOUT, is_listening, serve_http};
+use crate::{MeshState, WrittenListener, handles::ListenerKey};
+
+/// Answers a request. Returns both connections if their bytes must be relayed.
+pub(super) async fn open(
+    state: &MeshState,
+    request: TunnelRequest,
+    mut permit: ConnectionPermit,
+) -> io::Result<Option<Connections>> {
+    if let Some(reply) = reply_without_application(state, &request) {
+        return request.finish(reply).await.map(|()| None);
+    }
+    let address = request.addresses.destination;
+    let label = request.header.protocol;
+    let mut delivery = Delivery::for_address(state, address);
+    let is_undeclared = matches!(delivery, Delivery::Detect);
+    permit.may_pass_through = is_undeclared;
+    // The caller's label can save the detection, but can never avoid the HTTP listener.
+    if is_undeclared
+        && (label == TunnelProtocol::Http || state.server.tunnel_admission(&request) == Admission::HttpOnly)
+    {
+        delivery = Delivery::Http;
+    }
+    let is_http =
+        matches!(delivery, Delivery::Http | Delivery::Written(WrittenListener { is_http: true, .. }));
+    let protocol = if is_http { EdgeProtocol::Http } else { EdgeProtocol::Tcp };
+    let caller = match state.server.authorize(&request, protocol) {
+        Ok(caller) => caller,
+        Err(caller) => {
+            caller.record_connection(true);
+            return request.finish(TunnelReply::Denied).await.map(|()| None);
+        }
+    };
+    if label == TunnelProtocol::Probe {
+        let reply =
+            if is_listening(address).await { TunnelReply::Accepted } else { TunnelReply::ApplicationDown };
+        return request.finish(reply).await.map(|()| None);
+    }
+    match delivery {
+        Delivery::Written(listener) => {
+            if !is_http {
+                caller.record_connection(false);
+            }
+            let tunnel = request.accept(caller).await?;
+            drop(listener.feeder.feed(AcceptedConnection::from_registered(tunnel, permit)).await);
+            return Ok(None);
+        }
+        Delivery::Http => {
+            if is_listening(address).await
+                && state.handles.get(&ListenerKey::Inbound(address)).await.is_some()
+            {
+                let mut tunnel = request.accept(Arc::clone(&caller)).await?;
+                if is_undeclared
+                    && label == TunnelProtocol::Opaque
+                    && !require_http(&caller, &mut tunnel).await?
+                {
+                    Stream::from(tunnel).reset_on_drop();
+                } else {
+                    serve_http(state, address, tunnel, permit).await;
+                }
+                return Ok(None);
+            }
+        }
+        Delivery::Opaque | Delivery::Detect => {
+            if let Ok(server) = application::connect(&request.addresses).await {
+                let header = request.header.clone();
+                let connections = (request.accept(Arc::clone(&caller)).await?, server, permit);
+                if is_undeclared {
+                    return Ok(divert_http(state, &caller, &header, connections).await);
+                }
+                caller.record_connection(false);
+                return Ok(Some(connections));
+            }
+        }
+    }
+    caller.record_connection(true);
+    request.finish(TunnelReply::ApplicationDown).await.map(|()| None)
+}
+
+/// Waits for a caller that may only send requests. Counts a denial and returns `false` if it starts none.
+async fn require_http(caller: &Caller, socket: &mut Socket) -> io::Result<bool> {
+    let Socket::Tunnel(tunnel) = socket else { return Ok(false) };
+    let is_http = timeout(FIRST_BYTES_TIMEOUT, may_start_request(tunnel)).await.unwrap_or(Ok(false))?;
+    if !is_http {
+        caller.edge().record(&CallOutcome { has_failed: true, is_denied: true, ..CallOutcome::default() });
+        caller.log_denial(format_args!("use anything but HTTP"), true);
+    }
+    Ok(is_http)
+}
+
+/// Passes a tunnel to the HTTP listener if it turns out to carry HTTP, and otherwise returns the connections.
+async fn divert_http(
+    state: &MeshState,
+    caller: &Caller,
+    header: &TunnelHeader,
+    (mut socket, mut server, permit): Connections,
+) -> Option<Connections> {
+    let Socket::Tunnel(tunnel) = &mut socket else { return None };
+    // With request rules, the protocol decides whether the call counts as denied.
+    let has_request_rules = caller.request_rules().is_some();
+    if !has_request_rules {
+        caller.record_connection(false);
+    }
+    match carries_http(tunnel, &mut server).await {
+        Ok(Some(true)) => {
+            // After an orderly close, the application might take an incomplete line for a request.
+            server.reset_on_drop();
+            drop(server);
+            state.server.count_as_http(tunnel, header);
+            serve_http(state, caller.addresses().destination, socket, permit).await;
+        }
+        Ok(detected) => {
+            if has_request_rules && detected.is_some() {
+                caller.record_connection(false);
+            }
+            return Some((socket, server, permit));
+        }
+        Err(_) => {
+            server.reset_on_drop();
+            Stream::from(socket).reset_on_drop();
+        }
+    }
+    None
+}
+
+/// Returns the reply to a request that does not concern this pod's application.
+fn reply_without_application(state: &MeshState, request: &TunnelRequest) -> Option<TunnelReply> {
+    let header = &request.header;
+    let uids = header.pod_uid.as_ref().zip(state.options.pod_uid.as_ref());
+    match header.port {
+        _ if uids.is_some_and(|(expected, actual)| expected != actual) => Some(TunnelReply::WrongPod),
+        0 if header.protocol == TunnelProtocol::Probe => Some(TunnelReply::Accepted),
+        port if port == 0 || state.options.is_sidecar_port(port) => Some(TunnelReply::ApplicationDown),
+        _ => None,
+    }
+}
