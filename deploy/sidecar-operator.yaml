@@ -641,7 +641,7 @@ spec:
                       properties:
                         allow:
                           description: Authorization rules. Defaults to all authenticated
-                            clients.
+                            clients. See the policy reference.
                           items:
                             allOf:
                             - anyOf:
@@ -664,8 +664,6 @@ spec:
                                       not: {}
                             properties:
                               claims:
-                                description: Claims that must all match. See the policy
-                                  reference.
                                 items:
                                   properties:
                                     claim:
@@ -690,10 +688,6 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: atomic
                               names:
-                                description: 'Client names to allow: API key or Basic
-                                  user names, token subjects (`sub`), or certificate
-                                  common names, DNS names, URIs and email addresses.
-                                  Defaults to any name.'
                                 items:
                                   maxLength: 253
                                   minLength: 1
@@ -713,18 +707,15 @@ spec:
                           x-kubernetes-list-type: atomic
                         apiKeys:
                           description: Authenticates clients by an API key in a header.
+                            See the policy reference.
                           nullable: true
                           properties:
                             header:
-                              description: 'Header that carries the API key. Default:
-                                X-Api-Key.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             secret:
-                              description: 'Secret with one client per line: a name,
-                                a space, and an API key of at least 16 characters.'
                               properties:
                                 key:
                                   maxLength: 253
@@ -774,12 +765,10 @@ spec:
                           type: boolean
                         external:
                           description: Sends requests that no other method authenticated
-                            to an external service.
+                            to an external service. See the policy reference.
                           nullable: true
                           properties:
                             responseHeaders:
-                              description: Response headers to copy from the service
-                                to the backend request.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -789,15 +778,10 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             timeout:
-                              description: 'Timeout for the service''s response, at
-                                most 1m. Default: 5s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: TLS settings for an HTTPS URL. Defaults
-                                to the system trust store (the Mozilla root CAs in
-                                the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
@@ -873,7 +857,6 @@ spec:
                                   || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                                   ? self.insecureSkipVerify : false))'
                             url:
-                              description: URL of the service.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
@@ -1094,12 +1077,10 @@ spec:
                               <= duration(''10m'')'
                         oidc:
                           description: Authenticates users by OpenID Connect browser
-                            login.
+                            login. See the policy reference.
                           nullable: true
                           properties:
                             apiRoutes:
-                              description: Path prefixes, such as `/api`, where even
-                                a page navigation gets 401 instead of a login.
                               items:
                                 maxLength: 256
                                 minLength: 1
@@ -1109,9 +1090,6 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             authorizationParameters:
-                              description: Additional parameters of the authorization
-                                request, such as `prompt` or `audience`. See the policy
-                                reference.
                               items:
                                 properties:
                                   name:
@@ -1129,9 +1107,6 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             bearerTokens:
-                              description: Accepts a JWT in Authorization in place
-                                of a session, with the same identity headers and `allow`
-                                rules. See the policy reference.
                               nullable: true
                               properties:
                                 audiences:
@@ -1162,10 +1137,6 @@ spec:
                                   x-kubernetes-list-type: atomic
                               type: object
                             claimHeaders:
-                              description: Claims to forward to the backend as headers,
-                                in addition to X-Forwarded-User (the `sub` claim),
-                                -Email, -Groups and -Preferred-Username. Fields as
-                                in spec.http.authentication.jwt.claimHeaders.
                               items:
                                 properties:
                                   claim:
@@ -1185,8 +1156,6 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             clientSecret:
-                              description: Secret with the keys `client-id`, `client-secret`
-                                and `cookie-secret`.
                               properties:
                                 name:
                                   maxLength: 253
@@ -1197,24 +1166,16 @@ spec:
                               - name
                               type: object
                             cookieDomain:
-                              description: Domain whose hosts share the session, such
-                                as example.com. Defaults to the host where the user
-                                logged in.
                               maxLength: 253
                               nullable: true
                               pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                               type: string
                             emailClaim:
-                              description: Claim that holds the user's email address.
-                                Defaults to `email`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             endpoints:
-                              description: Overrides the discovered endpoints, for
-                                an issuer that browsers and pods reach at different
-                                addresses. See the policy reference.
                               properties:
                                 authorization:
                                   maxLength: 2048
@@ -1243,37 +1204,25 @@ spec:
                                   type: string
                               type: object
                             forwardAccessToken:
-                              description: Forwards the access token to the backend
-                                in X-Forwarded-Access-Token.
                               type: boolean
                             forwardIdToken:
-                              description: Forwards the ID token to the backend as
-                                a `Bearer` token in Authorization.
                               type: boolean
                             groupsClaim:
-                              description: Claim that holds the user's groups. Defaults
-                                to `groups`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               type: string
                             issuer:
-                              description: Issuer URL, exactly as the issuer reports
-                                it.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
                             pathPrefix:
-                              description: Path under which the listener serves the
-                                login endpoints. Defaults to `/oauth2`.
                               maxLength: 128
                               minLength: 2
                               nullable: true
                               pattern: ^(/[A-Za-z0-9._~-]+)+$
                               type: string
                             redirectHosts:
-                              description: Additional hosts allowed as redirect targets
-                                after login or sign-out.
                               items:
                                 maxLength: 253
                                 pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}|\*))?$
@@ -1282,23 +1231,16 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             redirectUrl:
-                              description: URL that the issuer redirects to after
-                                login. Defaults to `/oauth2/callback` on the request's
-                                host.
                               maxLength: 2048
                               nullable: true
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
                             refresh:
-                              description: Interval at which the session and its claims
-                                are refreshed with the issuer, from 1m to 8760h.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             scopes:
-                              description: Scopes to request. Defaults to `[openid,
-                                email, profile]`.
                               items:
                                 maxLength: 128
                                 minLength: 1
@@ -1308,15 +1250,10 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             sessionLifetime:
-                              description: 'Time after which a user must log in again,
-                                from 1m to 8760h. Default: 168h.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             tls:
-                              description: TLS settings for an HTTPS issuer. Defaults
-                                to the system trust store (the Mozilla root CAs in
-                                the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
@@ -1414,6 +1351,7 @@ spec:
                               duration(''1m'') && duration(self.refresh) <= duration(''8760h'')))'
                         public:
                           description: Requests that match any entry skip authentication.
+                            See the policy reference.
                           items:
                             allOf:
                             - anyOf:
@@ -1436,8 +1374,6 @@ spec:
                                       not: {}
                             properties:
                               method:
-                                description: Method to match, in uppercase. Defaults
-                                  to any method.
                                 enum:
                                 - GET
                                 - HEAD
@@ -1462,8 +1398,6 @@ spec:
                                       properties:
                                         value:
                                           not: {}
-                                description: Path to match, without the query. Defaults
-                                  to any path. See the policy reference.
                                 nullable: true
                                 properties:
                                   type:
@@ -1645,15 +1579,13 @@ spec:
                           type: string
                         local:
                           description: The cache on local disk, whose files are not
-                            encrypted.
+                            encrypted. See the policy reference.
                           nullable: true
                           properties:
                             capacity:
                               anyOf:
                               - {}
                               - {}
-                              description: 'Maximum disk space, at least 1Mi. Default:
-                                1Gi.'
                               maxLength: 24
                               maximum: 999999999
                               minimum: 0
@@ -1661,7 +1593,6 @@ spec:
                               pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                               x-kubernetes-int-or-string: true
                             directory:
-                              description: Directory for the cache's files.
                               maxLength: 1024
                               minLength: 1
                               nullable: true
@@ -1788,12 +1719,10 @@ spec:
                           type: boolean
                         grpc:
                           description: Checks the gRPC health service (`grpc.health.v1`)
-                            instead of `path`.
+                            instead of `path`. See the policy reference.
                           nullable: true
                           properties:
                             service:
-                              description: Service to check, such as `shop.Orders`.
-                                Defaults to the whole server.
                               maxLength: 256
                               minLength: 1
                               nullable: true
@@ -2206,16 +2135,12 @@ spec:
                           backendRefs:
                             description: Sites and Services to split requests among.
                               Defaults to the listener's sites, in failover order.
+                              See the policy reference.
                             items:
                               properties:
                                 canary:
-                                  description: Pauses traffic to this site if it fails
-                                    significantly more often than the route's other
-                                    sites.
                                   type: boolean
                                 filters:
-                                  description: Filters for the requests that are assigned
-                                    to this entry. Fields as in spec.http.routes.filters.
                                   items:
                                     properties:
                                       cors:
@@ -2522,30 +2447,20 @@ spec:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 name:
-                                  description: Name of the site, or of a Service if
-                                    `port` is set.
                                   maxLength: 63
                                   minLength: 1
                                   type: string
                                 namespace:
-                                  description: Namespace of the Service. Defaults
-                                    to the namespace of the listener's `service`,
-                                    or else of the policy.
                                   maxLength: 63
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 port:
-                                  description: Port number of the Service (policies
-                                    only).
                                   maximum: 65535
                                   minimum: 1
                                   nullable: true
                                   type: integer
                                 weight:
-                                  description: Share of requests relative to the route's
-                                    other sites, regardless of how many backends each
-                                    has. Defaults to `1`.
                                   maximum: 1000000
                                   minimum: 0
                                   type: integer
@@ -2558,12 +2473,10 @@ spec:
                             x-kubernetes-list-type: atomic
                           filters:
                             description: Filters that modify or redirect requests,
-                              or modify responses.
+                              or modify responses. See the policy reference.
                             items:
                               properties:
                                 cors:
-                                  description: Allows cross-origin requests from browsers.
-                                    See the policy reference.
                                   nullable: true
                                   properties:
                                     allowCredentials:
@@ -2609,8 +2522,6 @@ spec:
                                       type: integer
                                   type: object
                                 requestHeaderModifier:
-                                  description: Modifies request headers. See the policy
-                                    reference.
                                   nullable: true
                                   properties:
                                     add:
@@ -2676,8 +2587,6 @@ spec:
                                       : [], has(self.remove) ? self.remove : []].all(names,
                                       names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 requestMirror:
-                                  description: Mirrors requests to another site. See
-                                    the policy reference.
                                   nullable: true
                                   properties:
                                     backendRef:
@@ -2732,8 +2641,6 @@ spec:
                                       <= (has(self.fraction.denominator) ? self.fraction.denominator
                                       : 100)'
                                 requestRedirect:
-                                  description: Responds with a redirect. See the policy
-                                    reference.
                                   nullable: true
                                   properties:
                                     hostname:
@@ -2792,8 +2699,6 @@ spec:
                                       type: integer
                                   type: object
                                 responseHeaderModifier:
-                                  description: Modifies response headers. Fields as
-                                    in spec.http.routes.filters.requestHeaderModifier.
                                   nullable: true
                                   properties:
                                     add:
@@ -2859,7 +2764,6 @@ spec:
                                       : [], has(self.remove) ? self.remove : []].all(names,
                                       names.all(n, !n.matches(''^(?i)(connection|content-length|host|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade)$'')))'
                                 type:
-                                  description: Type of the filter.
                                   enum:
                                   - RequestHeaderModifier
                                   - ResponseHeaderModifier
@@ -2869,8 +2773,6 @@ spec:
                                   - CORS
                                   type: string
                                 urlRewrite:
-                                  description: Rewrites the URL sent to the backend.
-                                    See the policy reference.
                                   nullable: true
                                   properties:
                                     hostname:
@@ -2925,18 +2827,15 @@ spec:
                             x-kubernetes-list-type: atomic
                           matches:
                             description: Match conditions. Defaults to all requests.
+                              See the policy reference.
                             items:
                               properties:
                                 grpcMethod:
-                                  description: Regular expression for the method name
-                                    of a gRPC call, which is the last segment of its
-                                    path.
                                   maxLength: 256
                                   minLength: 1
                                   nullable: true
                                   type: string
                                 headers:
-                                  description: Headers to match. See the policy reference.
                                   items:
                                     properties:
                                       name:
@@ -2967,8 +2866,6 @@ spec:
                                   - name
                                   x-kubernetes-list-type: map
                                 method:
-                                  description: Method to match, in uppercase. Defaults
-                                    to any method.
                                   enum:
                                   - GET
                                   - HEAD
@@ -2983,8 +2880,6 @@ spec:
                                   nullable: true
                                   type: string
                                 path:
-                                  description: Path to match, without the query. Defaults
-                                    to any path. Fields as in spec.http.authentication.public.path.
                                   properties:
                                     type:
                                       enum:
@@ -3009,8 +2904,6 @@ spec:
                                       || !has(self.value) || (''''.matches(self.value)
                                       ? true : true)'
                                 queryParams:
-                                  description: Query parameters to match. Fields as
-                                    in spec.http.routes.matches.headers.
                                   items:
                                     properties:
                                       name:
@@ -3121,18 +3014,16 @@ spec:
                             type: object
                           sessionPersistence:
                             description: Keeps each client on one backend, by means
-                              of a cookie or header that the sidecar sets.
+                              of a cookie or header that the sidecar sets. See the
+                              policy reference.
                             nullable: true
                             properties:
                               absoluteTimeout:
-                                description: Maximum age of a session.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               cookieConfig:
-                                description: Settings of the cookie. See the policy
-                                  reference.
                                 properties:
                                   lifetimeType:
                                     enum:
@@ -3141,17 +3032,12 @@ spec:
                                     type: string
                                 type: object
                               sessionName:
-                                description: Name of the cookie or header. Defaults
-                                  to a name that is unique to the route.
                                 maxLength: 128
                                 minLength: 1
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               type:
-                                description: Whether the sidecar sets a cookie, or
-                                  a response header that the client must send back.
-                                  Defaults to `Cookie`.
                                 enum:
                                 - Cookie
                                 - Header
@@ -3160,27 +3046,22 @@ spec:
                           splitBy:
                             description: 'Makes the split sticky: requests with the
                               same authenticated user, header value or cookie value
-                              go to the same site.'
+                              go to the same site. See the policy reference.'
                             nullable: true
                             properties:
                               cookie:
-                                description: Name of a cookie that the application
-                                  sets.
                                 maxLength: 128
                                 minLength: 1
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               header:
-                                description: Name of a header, such as `X-User`.
                                 maxLength: 128
                                 minLength: 1
                                 nullable: true
                                 pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                                 type: string
                               user:
-                                description: If `true`, requests with the same authenticated
-                                  client name go to the same site.
                                 enum:
                                 - true
                                 type: boolean
@@ -3191,17 +3072,14 @@ spec:
                                 : has(self.header) != has(self.cookie)'
                           timeouts:
                             description: Timeouts for this route, overriding the listener's.
+                              See the policy reference.
                             properties:
                               backendRequest:
-                                description: Per-try timeout, until the end of the
-                                  response.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                                 type: string
                               request:
-                                description: Timeout for the entire request, including
-                                  retries and bodies. Defaults to the listener's `timeouts.total`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -3312,12 +3190,10 @@ spec:
                           awsSigv4:
                             description: Signs requests to the backends with AWS Signature
                               Version 4, using this site's credentials, so that the
-                              application needs none.
+                              application needs none. See the policy reference.
                             nullable: true
                             properties:
                               clientEndpoints:
-                                description: Host names that S3 clients use as their
-                                  endpoint.
                                 items:
                                   maxLength: 259
                                   minLength: 1
@@ -3327,10 +3203,6 @@ spec:
                                 type: array
                                 x-kubernetes-list-type: set
                               credentialsSecret:
-                                description: Secret with the signing credentials in
-                                  the keys `accessKey` and `secretKey`. Defaults to
-                                  the policy's `awsCredentials` or the pod's cloud
-                                  identity.
                                 nullable: true
                                 properties:
                                   name:
@@ -3342,22 +3214,16 @@ spec:
                                 - name
                                 type: object
                               region:
-                                description: Signing region, such as `eu-central-1`.
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               service:
-                                description: 'Signing name of the AWS service, such
-                                  as `execute-api` or `es`. Default: s3.'
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               unsignedPayload:
-                                description: Leaves S3 request bodies unsigned on
-                                  plaintext connections too; over TLS they are never
-                                  signed.
                                 type: boolean
                             required:
                             - region
@@ -3727,18 +3593,15 @@ spec:
                           type: object
                         clientCa:
                           description: Requests client certificates (mutual TLS).
+                            See the policy reference.
                           nullable: true
                           properties:
                             mode:
-                              description: 'Required rejects clients without a certificate;
-                                Optional accepts them. Default: Required.'
                               enum:
                               - Required
                               - Optional
                               type: string
                             secret:
-                              description: Secret with the CA certificates used to
-                                verify clients.
                               properties:
                                 key:
                                   maxLength: 253
@@ -3758,12 +3621,10 @@ spec:
                           type: object
                         identity:
                           description: Uses the sidecar's operator-issued identity
-                            as the certificate.
+                            as the certificate. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
-                                or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -3782,12 +3643,10 @@ spec:
                           type: string
                         selfSigned:
                           description: Uses a self-signed certificate that each sidecar
-                            generates at startup.
+                            generates at startup. See the policy reference.
                           nullable: true
                           properties:
                             hosts:
-                              description: Host names and IP addresses to include
-                                in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -3813,12 +3672,10 @@ spec:
                       properties:
                         export:
                           description: Sends a span for each sampled request to an
-                            OpenTelemetry collector.
+                            OpenTelemetry collector. See the policy reference.
                           nullable: true
                           properties:
                             headersSecret:
-                              description: 'Secret with headers for the collector,
-                                such as an API key, one `Name: value` per line.'
                               nullable: true
                               properties:
                                 key:
@@ -3835,15 +3692,10 @@ spec:
                               - name
                               type: object
                             serviceName:
-                              description: 'Value of `service.name` in spans. Default:
-                                sidecar.'
                               maxLength: 255
                               minLength: 1
                               type: string
                             tls:
-                              description: TLS settings for an HTTPS URL. Defaults
-                                to the system trust store (the Mozilla root CAs in
-                                the sidecar image). Fields as in spec.tcp.backendTls.
                               nullable: true
                               properties:
                                 caSecret:
@@ -3919,8 +3771,6 @@ spec:
                                   || has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                                   ? self.insecureSkipVerify : false))'
                             url:
-                              description: URL of the collector's traces endpoint,
-                                such as `http://collector.observability:4318/v1/traces`.
                               maxLength: 2048
                               pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                               type: string
@@ -4464,6 +4314,15 @@ spec:
                           not: {}
                 - anyOf:
                   - properties:
+                      default:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        default:
+                          not: {}
+                - anyOf:
+                  - properties:
                       mode:
                         enum:
                         - 'any but empty: set or remove this key'
@@ -4475,7 +4334,7 @@ spec:
                   calls, and encrypts them with mutual TLS between pods that have
                   a sidecar. Listeners in `http` and `tcp` take precedence for the
                   ports that they capture. Only new pods join or leave the mesh, but
-                  `allow` applies immediately.
+                  its mode and rules apply immediately.
                 nullable: true
                 properties:
                   allow:
@@ -4491,30 +4350,165 @@ spec:
                             properties:
                               ports:
                                 not: {}
+                      - anyOf:
+                        - properties:
+                            requests:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              requests:
+                                not: {}
                       properties:
                         from:
                           description: The callers.
                           items:
                             maxLength: 317
-                            pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                            pattern: ^(\*/\*|(\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        networks:
+                          description: Callers by their source address.
+                          items:
+                            maxLength: 43
+                            pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
                             type: string
                           maxItems: 64
                           type: array
                           x-kubernetes-list-type: atomic
                         ports:
-                          description: Container ports that the callers may reach.
-                            Defaults to all ports.
+                          description: Container ports that the callers may reach,
+                            by number or name. Defaults to all ports.
                           items:
+                            anyOf:
+                            - {}
+                            - {}
+                            maxLength: 15
                             maximum: 65535
                             minimum: 1
-                            type: integer
+                            pattern: ^[-a-z0-9]*[a-z][-a-z0-9]*$
+                            x-kubernetes-int-or-string: true
                           maxItems: 64
                           nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
+                        requests:
+                          description: The HTTP requests and gRPC calls that the callers
+                            may send. Defaults to any traffic.
+                          items:
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  grpcMethod:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    grpcMethod:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  method:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    method:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  path:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    path:
+                                      not: {}
+                            properties:
+                              grpcMethod:
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      method:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        method:
+                                          not: {}
+                                description: gRPC service and method to match. See
+                                  the policy reference.
+                                nullable: true
+                                properties:
+                                  method:
+                                    maxLength: 256
+                                    nullable: true
+                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    type: string
+                                  service:
+                                    maxLength: 256
+                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    type: string
+                                required:
+                                - service
+                                type: object
+                              method:
+                                description: Method to match, in uppercase. Defaults
+                                  to any method.
+                                enum:
+                                - GET
+                                - HEAD
+                                - POST
+                                - PUT
+                                - DELETE
+                                - CONNECT
+                                - OPTIONS
+                                - TRACE
+                                - PATCH
+                                - null
+                                nullable: true
+                                type: string
+                              path:
+                                description: Path to match, without the query. Defaults
+                                  to any path. Fields as in spec.http.authentication.public.path.
+                                nullable: true
+                                properties:
+                                  type:
+                                    enum:
+                                    - Exact
+                                    - PathPrefix
+                                    - RegularExpression
+                                    type: string
+                                  value:
+                                    maxLength: 128
+                                    minLength: 1
+                                    type: string
+                                type: object
+                                x-kubernetes-validations:
+                                - message: value must be a path that begins with /
+                                  rule: (has(self.type) && self.type == 'RegularExpression')
+                                    || !has(self.value) || self.value.startsWith('/')
+                                - message: value must be a regular expression in RE2
+                                    syntax
+                                  rule: '!has(self.type) || self.type != ''RegularExpression''
+                                    || !has(self.value) || (''''.matches(self.value)
+                                    ? true : true)'
+                            type: object
+                            x-kubernetes-validations:
+                            - message: a method, a grpcMethod or a path is required,
+                                and a path needs a value
+                              rule: 'has(self.path) ? has(self.path.value) : has(self.method)
+                                || has(self.grpcMethod)'
+                          maxItems: 32
+                          minItems: 1
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
                         to:
-                          description: Names of the ServiceAccounts in this namespace
-                            whose pods are called, or `*` for all of them.
+                          description: Names of the ServiceAccounts whose pods are
+                            called, or `*` for all of them.
                           items:
                             maxLength: 253
                             minLength: 1
@@ -4525,13 +4519,25 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                       required:
-                      - from
                       - to
                       type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .from
+                        message: 'from or networks is required: write from: [] to
+                          admit nobody'
+                        rule: has(self.from) || has(self.networks)
                     maxItems: 128
                     nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
+                  default:
+                    description: Whether a ServiceAccount that no rule names in `to`
+                      admits every identity, or none. Defaults to `Allow`.
+                    enum:
+                    - Allow
+                    - Deny
+                    nullable: true
+                    type: string
                   exclude:
                     description: Services that are called directly and in plaintext,
                       as `NAME` or `NAMESPACE/NAME`.
@@ -4553,7 +4559,8 @@ spec:
                     nullable: true
                     type: string
                   namespaces:
-                    description: Other namespaces whose Services are captured too.
+                    description: Other namespaces whose Services Strict mode never
+                      calls in plaintext, and the hosts file captures.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -4605,6 +4612,25 @@ spec:
                     maxItems: 128
                     type: array
                     x-kubernetes-list-type: atomic
+                  skipNetworks:
+                    description: Networks that the application calls without the sidecar.
+                    items:
+                      maxLength: 43
+                      pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                      type: string
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
+                  skipPorts:
+                    description: TCP ports that bypass the sidecar in both directions,
+                      with no encryption and no access rules.
+                    items:
+                      maximum: 65535
+                      minimum: 1
+                      type: integer
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
                 type: object
               podSelector:
                 default: {}
@@ -4783,12 +4809,10 @@ spec:
                                   accounts:
                                     not: {}
                           description: Mutual TLS with operator-issued identities.
+                            See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts that backends may run
-                                as: `NAMESPACE/NAME` or `NAMESPACE/*`. Defaults to
-                                all accounts in the Services'' namespaces.'
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -4900,35 +4924,28 @@ spec:
                             x-kubernetes-list-type: atomic
                           dns:
                             description: The addresses of a DNS name, re-resolved
-                              when its TTL expires.
+                              when its TTL expires. See the policy reference.
                             nullable: true
                             properties:
                               groupBy:
-                                description: How addresses are grouped into backends.
-                                  Defaults to `Address`.
                                 enum:
                                 - Address
                                 - ReverseName
                                 type: string
                               host:
-                                description: DNS name to resolve.
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
                                 type: string
                               port:
-                                description: Port to use with each address.
                                 maximum: 65535
                                 minimum: 1
                                 type: integer
                               record:
-                                description: Record type. Defaults to `Addresses`.
                                 enum:
                                 - Addresses
                                 - Srv
                                 type: string
                               refresh:
-                                description: Maximum time between lookups, regardless
-                                  of the TTL. Defaults to `5m`.
                                 maxLength: 32
                                 nullable: true
                                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -5024,12 +5041,11 @@ spec:
                           minimum: 1
                           type: integer
                         http:
-                          description: Sends an HTTP GET, often to another port.
+                          description: Sends an HTTP GET, often to another port. See
+                            the policy reference.
                           nullable: true
                           properties:
                             expectedStatuses:
-                              description: 'Status codes that count as healthy, each
-                                a code or a range such as `200-299`. Default: [200].'
                               items:
                                 anyOf:
                                 - {}
@@ -5049,15 +5065,12 @@ spec:
                                 rule: self.all(entry, [entry].all(range, string(range).size()
                                   < 7 || string(range).substring(0, 3) <= string(range).substring(4)))
                             host:
-                              description: Host header. Defaults to the backend's
-                                address.
                               maxLength: 259
                               minLength: 1
                               nullable: true
                               pattern: ^([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?$
                               type: string
                             path:
-                              description: Path to request.
                               maxLength: 1024
                               minLength: 1
                               pattern: ^/[!-~]*$
@@ -5078,11 +5091,11 @@ spec:
                           minimum: 0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server. See the
-                            policy reference.
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -7560,39 +7573,32 @@ spec:
                           type: string
                         reload:
                           description: 'How to notify the application when the file
-                            changes: by HTTP request or signal.'
+                            changes: by HTTP request or signal. See the policy reference.'
                           nullable: true
                           properties:
                             method:
-                              description: 'HTTP method of the request. Default: POST.'
                               enum:
                               - POST
                               - PUT
                               - GET
                               type: string
                             path:
-                              description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
-                              description: Port on 127.0.0.1 to send the reload request
-                                to.
                               maximum: 65535
                               minimum: 1
                               nullable: true
                               type: integer
                             process:
-                              description: Name of the process to signal, such as
-                                `nginx`.
                               maxLength: 255
                               minLength: 1
                               nullable: true
                               type: string
                             signal:
-                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -7601,8 +7607,6 @@ spec:
                               nullable: true
                               type: string
                             timeout:
-                              description: Timeout for the request, at least 1s. Defaults
-                                to `30s`.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -7633,24 +7637,19 @@ spec:
                           type: object
                         template:
                           description: Template that combines values from keys, ConfigMaps
-                            and Secrets.
+                            and Secrets. See the policy reference.
                           nullable: true
                           properties:
                             quietPeriod:
-                              description: Delays an update until no value has changed
-                                for this long, so that related changes take effect
-                                together.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             text:
-                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
-                              description: Template variables. See the policy reference.
                               items:
                                 properties:
                                   configMap:
@@ -8146,10 +8145,11 @@ spec:
                               self.timeout : ''5s'')) <= duration(''1m'')'
                         jwt:
                           description: Authenticates clients by a JSON Web Token (JWT).
-                            See the policy reference.
                           nullable: true
                           properties:
                             algorithms:
+                              description: Accepted signature algorithms. Defaults
+                                to all supported algorithms.
                               items:
                                 enum:
                                 - RS256
@@ -8167,6 +8167,7 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             audiences:
+                              description: Accepted values of the token's `aud` claim.
                               items:
                                 maxLength: 512
                                 minLength: 1
@@ -8175,6 +8176,8 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             claimHeaders:
+                              description: Claims to forward to the backend as headers.
+                                See the policy reference.
                               items:
                                 properties:
                                   claim:
@@ -8194,17 +8197,24 @@ spec:
                               type: array
                               x-kubernetes-list-type: atomic
                             forward:
+                              description: 'Whether to forward the token to the backend.
+                                Default: true.'
                               type: boolean
                             header:
+                              description: 'Header that carries the token. Default:
+                                Authorization.'
                               maxLength: 128
                               minLength: 1
                               pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                               type: string
                             issuer:
+                              description: Required value of the token's `iss` claim.
                               maxLength: 512
                               minLength: 1
                               type: string
                             jwks:
+                              description: The issuer's signing keys. See the policy
+                                reference.
                               properties:
                                 refresh:
                                   maxLength: 32
@@ -8321,6 +8331,8 @@ spec:
                                   : ''5m'')) >= duration(''10s'') && duration((has(self.refresh)
                                   ? self.refresh : ''5m'')) <= duration(''24h'')'
                             leeway:
+                              description: 'Allowed clock skew between the issuer
+                                and the sidecar. Default: 30s.'
                               maxLength: 32
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
@@ -9246,44 +9258,33 @@ spec:
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits.
+                      description: Request rate limits. See the policy reference.
                       items:
                         properties:
                           burst:
-                            description: Maximum burst of requests after an idle period.
-                              Defaults to the value of `requests`.
                             maximum: 100000
                             minimum: 1
                             nullable: true
                             type: integer
                           header:
-                            description: Header that groups requests when `scope`
-                              is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             minLength: 1
                             nullable: true
                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                             type: string
                           name:
-                            description: Name of the limit in responses, metrics and
-                              errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           per:
-                            description: 'Period that `requests` applies to. Default:
-                              1s.'
                             maxLength: 32
                             pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                             type: string
                           requests:
-                            description: Number of requests allowed per period (see
-                              `per`).
                             maximum: 1000000
                             minimum: 1
                             type: integer
                           scope:
-                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -9313,25 +9314,19 @@ spec:
                       x-kubernetes-list-type: map
                     retries:
                       description: Which requests are retried, how many times and
-                        after what delay.
+                        after what delay. See the policy reference.
                       properties:
                         attempts:
-                          description: Maximum number of retries after the first try.
-                            Defaults to `2`.
                           maximum: 10
                           minimum: 0
                           nullable: true
                           type: integer
                         backoff:
-                          description: Minimum delay before a retry. Defaults to no
-                            delay.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         codes:
-                          description: HTTP statuses, from 400 to 599, that trigger
-                            a retry. Defaults to 502, 503 and 504.
                           items:
                             maximum: 599
                             minimum: 400
@@ -9341,8 +9336,6 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         grpcCodes:
-                          description: gRPC statuses, such as UNAVAILABLE, that trigger
-                            a retry regardless of `methods`. Defaults to none.
                           items:
                             enum:
                             - CANCELLED
@@ -9367,9 +9360,6 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         methods:
-                          description: HTTP methods, in uppercase, that are safe to
-                            retry after a backend has received the request. Defaults
-                            to GET, HEAD and OPTIONS without a body.
                           items:
                             maxLength: 32
                             minLength: 1
@@ -9380,19 +9370,14 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         slow:
-                          description: If true, a GET or HEAD is retried on another
-                            backend whenever `timeouts.firstByte` expires.
                           type: boolean
                       type: object
                     routes:
                       description: Rules that match requests, modify them and choose
-                        their sites.
+                        their sites. See the policy reference.
                       items:
                         properties:
                           backendRefs:
-                            description: Sites and Services to split requests among.
-                              Defaults to the listener's sites, in failover order.
-                              See the policy reference.
                             items:
                               properties:
                                 canary:
@@ -9731,8 +9716,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           filters:
-                            description: Filters that modify or redirect requests,
-                              or modify responses. See the policy reference.
                             items:
                               properties:
                                 cors:
@@ -10087,8 +10070,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           matches:
-                            description: Match conditions. Defaults to all requests.
-                              See the policy reference.
                             items:
                               properties:
                                 grpcMethod:
@@ -10200,14 +10181,10 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           name:
-                            description: Name of the route in logs, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           onSiteDown:
-                            description: How to handle requests for a site with no
-                              healthy backend. Defaults to Fail, or UseOthers if `splitBy`
-                              is set.
                             enum:
                             - Fail
                             - UseOthers
@@ -10215,8 +10192,6 @@ spec:
                             nullable: true
                             type: string
                           retry:
-                            description: Retry policy for this route. Fields as in
-                              spec.http.retries.
                             nullable: true
                             properties:
                               attempts:
@@ -10274,9 +10249,6 @@ spec:
                                 x-kubernetes-list-type: atomic
                             type: object
                           sessionPersistence:
-                            description: Keeps each client on one backend, by means
-                              of a cookie or header that the sidecar sets. See the
-                              policy reference.
                             nullable: true
                             properties:
                               absoluteTimeout:
@@ -10305,9 +10277,6 @@ spec:
                                 type: string
                             type: object
                           splitBy:
-                            description: 'Makes the split sticky: requests with the
-                              same authenticated user, header value or cookie value
-                              go to the same site. See the policy reference.'
                             nullable: true
                             properties:
                               cookie:
@@ -10332,8 +10301,6 @@ spec:
                               rule: 'has(self.user) ? !has(self.header) && !has(self.cookie)
                                 : has(self.header) != has(self.cookie)'
                           timeouts:
-                            description: Timeouts for this route, overriding the listener's.
-                              See the policy reference.
                             properties:
                               backendRequest:
                                 maxLength: 32
@@ -10417,21 +10384,13 @@ spec:
                       type: object
                     sidekick:
                       description: Built-in endpoints compatible with MinIO's sidekick
-                        load balancer.
+                        load balancer. See the policy reference.
                       properties:
                         certificates:
-                          description: 'GET `/v1/certificates` returns the listener''s
-                            self-signed certificate in PEM, or 404 if it has none.
-                            Default: false.'
                           type: boolean
                         health:
-                          description: 'GET `/v1/health` returns 200 if any site has
-                            a healthy backend, and 502 otherwise. Default: false.'
                           type: boolean
                         metrics:
-                          description: 'GET `/.prometheus/metrics` returns requests,
-                            errors and bytes per backend, with the metric names of
-                            MinIO''s sidekick. Default: false.'
                           type: boolean
                       type: object
                     sites:
@@ -10777,35 +10736,25 @@ spec:
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                       type: string
                     timeouts:
-                      description: Request timeouts.
+                      description: Request timeouts. See the policy reference.
                       properties:
                         connect:
-                          description: 'Timeout for connecting to a backend, including
-                            TLS. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         firstByte:
-                          description: Time to wait for the response to a GET or HEAD
-                            before it may be retried on another backend.
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: 'Fails a request that makes no progress in
-                            either direction for this long. Default: 5m.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         keepAlive:
-                          description: 'How long an idle backend connection is kept
-                            open. Default: 3s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         total:
-                          description: Timeout for the entire request, including retries
-                            and bodies. Defaults to no timeout.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -10906,10 +10855,12 @@ spec:
                           type: string
                         selfSigned:
                           description: Uses a self-signed certificate that each sidecar
-                            generates at startup. See the policy reference.
+                            generates at startup.
                           nullable: true
                           properties:
                             hosts:
+                              description: Host names and IP addresses to include
+                                in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$
@@ -10930,12 +10881,11 @@ spec:
                           define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context.
+                      description: Traces each request using W3C Trace Context. See
+                        the policy reference.
                       nullable: true
                       properties:
                         export:
-                          description: Sends a span for each sampled request to an
-                            OpenTelemetry collector. See the policy reference.
                           nullable: true
                           properties:
                             headersSecret:
@@ -11047,8 +10997,6 @@ spec:
                               TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
-                          description: 'Samples one in this many new traces, chosen
-                            at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
@@ -11258,12 +11206,10 @@ spec:
                     type: string
                   proxy:
                     description: Forward proxy for the sidecar's requests to STS,
-                      cache stores and token issuers.
+                      cache stores and token issuers. See the policy reference.
                     nullable: true
                     properties:
                       noProxy:
-                        description: 'Hosts that bypass the proxy: domains and IP
-                          addresses, each with an optional port, and CIDR ranges.'
                         items:
                           maxLength: 260
                           minLength: 1
@@ -11273,15 +11219,11 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       url:
-                        description: URL of a proxy that needs no credentials, such
-                          as `http://proxy.example.com:3128`.
                         maxLength: 2048
                         nullable: true
                         pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                         type: string
                       urlSecret:
-                        description: Secret with the URL of a proxy that needs credentials,
-                          such as `http://USER:PASSWORD@proxy.example.com:3128`.
                         nullable: true
                         properties:
                           key:
@@ -11396,12 +11338,10 @@ spec:
                         <= 0'
                   rollout:
                     description: Rolls out a new image, from the policy or the operator,
-                      to a fraction of new pods first.
+                      to a fraction of new pods first. See the policy reference.
                     nullable: true
                     properties:
                       approvedImage:
-                        description: Promotes this image to all new pods immediately,
-                          even after a halted rollout.
                         maxLength: 512
                         minLength: 1
                         nullable: true
@@ -11409,23 +11349,17 @@ spec:
                         type: string
                       canary:
                         default: 10%
-                        description: Percentage of new pods that get the new image
-                          first.
                         maxLength: 4
                         pattern: ^([1-9][0-9]?|100)%$
                         type: string
                       proceed:
                         default: Automatic
-                        description: Automatic promotes the image to all new pods
-                          once `window` has elapsed.
                         enum:
                         - Automatic
                         - Manual
                         type: string
                       window:
                         default: 10m
-                        description: How long the first canary pod must run before
-                          all new pods get the image.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
@@ -11466,23 +11400,20 @@ spec:
                   volumeMounts:
                     default: []
                     description: Pod volumes to mount in the sidecar, for Unix sockets
-                      shared with the application or for a cache.
+                      shared with the application or for a cache. See the policy reference.
                     items:
                       properties:
                         mountPath:
-                          description: Mount path in the sidecar.
                           maxLength: 100
                           minLength: 2
                           pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
                           type: string
                         name:
-                          description: Name of the volume in the pod.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
-                          description: 'Mounts the volume read-only. Default: false.'
                           type: boolean
                       required:
                       - mountPath
@@ -11533,18 +11464,15 @@ spec:
                     type: integer
                   snapshot:
                     description: Writes snapshots, so that data survives even if all
-                      sidecars stop.
+                      sidecars stop. See the policy reference.
                     nullable: true
                     properties:
                       interval:
                         default: 5m
-                        description: Interval between snapshots.
                         maxLength: 32
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       mountPath:
-                        description: Directory under one of `injection.volumeMounts`,
-                          with space for twice the data.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[-A-Za-z0-9_@%+=][-A-Za-z0-9._@%+=]*)+$
@@ -11577,6 +11505,15 @@ spec:
                           not: {}
                 - anyOf:
                   - properties:
+                      default:
+                        enum:
+                        - 'any but empty: set or remove this key'
+                  - not:
+                      properties:
+                        default:
+                          not: {}
+                - anyOf:
+                  - properties:
                       mode:
                         enum:
                         - 'any but empty: set or remove this key'
@@ -11588,7 +11525,7 @@ spec:
                   calls, and encrypts them with mutual TLS between pods that have
                   a sidecar. Listeners in `http` and `tcp` take precedence for the
                   ports that they capture. Only new pods join or leave the mesh, but
-                  `allow` applies immediately.
+                  its mode and rules apply immediately.
                 nullable: true
                 properties:
                   allow:
@@ -11604,47 +11541,194 @@ spec:
                             properties:
                               ports:
                                 not: {}
+                      - anyOf:
+                        - properties:
+                            requests:
+                              enum:
+                              - 'any but empty: set or remove this key'
+                        - not:
+                            properties:
+                              requests:
+                                not: {}
                       properties:
                         from:
                           description: The callers.
                           items:
                             maxLength: 317
-                            pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
+                            pattern: ^(\*/\*|(\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        networks:
+                          description: Callers by their source address.
+                          items:
+                            maxLength: 43
+                            pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
                             type: string
                           maxItems: 64
                           type: array
                           x-kubernetes-list-type: atomic
                         ports:
-                          description: Container ports that the callers may reach.
-                            Defaults to all ports.
+                          description: Container ports that the callers may reach,
+                            by number or name. Defaults to all ports.
                           items:
+                            anyOf:
+                            - {}
+                            - {}
+                            maxLength: 15
                             maximum: 65535
                             minimum: 1
-                            type: integer
+                            pattern: ^[-a-z0-9]*[a-z][-a-z0-9]*$
+                            x-kubernetes-int-or-string: true
                           maxItems: 64
                           nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
+                        requests:
+                          description: The HTTP requests and gRPC calls that the callers
+                            may send. Defaults to any traffic.
+                          items:
+                            allOf:
+                            - anyOf:
+                              - properties:
+                                  grpcMethod:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    grpcMethod:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  method:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    method:
+                                      not: {}
+                            - anyOf:
+                              - properties:
+                                  path:
+                                    enum:
+                                    - 'any but empty: set or remove this key'
+                              - not:
+                                  properties:
+                                    path:
+                                      not: {}
+                            properties:
+                              grpcMethod:
+                                allOf:
+                                - anyOf:
+                                  - properties:
+                                      method:
+                                        enum:
+                                        - 'any but empty: set or remove this key'
+                                  - not:
+                                      properties:
+                                        method:
+                                          not: {}
+                                description: gRPC service and method to match. See
+                                  the policy reference.
+                                nullable: true
+                                properties:
+                                  method:
+                                    maxLength: 256
+                                    nullable: true
+                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    type: string
+                                  service:
+                                    maxLength: 256
+                                    pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                                    type: string
+                                required:
+                                - service
+                                type: object
+                              method:
+                                description: Method to match, in uppercase. Defaults
+                                  to any method.
+                                enum:
+                                - GET
+                                - HEAD
+                                - POST
+                                - PUT
+                                - DELETE
+                                - CONNECT
+                                - OPTIONS
+                                - TRACE
+                                - PATCH
+                                - null
+                                nullable: true
+                                type: string
+                              path:
+                                description: Path to match, without the query. Defaults
+                                  to any path. Fields as in spec.http.authentication.public.path.
+                                nullable: true
+                                properties:
+                                  type:
+                                    enum:
+                                    - Exact
+                                    - PathPrefix
+                                    - RegularExpression
+                                    type: string
+                                  value:
+                                    maxLength: 128
+                                    minLength: 1
+                                    type: string
+                                type: object
+                                x-kubernetes-validations:
+                                - message: value must be a path that begins with /
+                                  rule: (has(self.type) && self.type == 'RegularExpression')
+                                    || !has(self.value) || self.value.startsWith('/')
+                                - message: value must be a regular expression in RE2
+                                    syntax
+                                  rule: '!has(self.type) || self.type != ''RegularExpression''
+                                    || !has(self.value) || (''''.matches(self.value)
+                                    ? true : true)'
+                            type: object
+                            x-kubernetes-validations:
+                            - message: a method, a grpcMethod or a path is required,
+                                and a path needs a value
+                              rule: 'has(self.path) ? has(self.path.value) : has(self.method)
+                                || has(self.grpcMethod)'
+                          maxItems: 32
+                          minItems: 1
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
                         to:
-                          description: Names of the ServiceAccounts in this namespace
-                            whose pods are called, or `*` for all of them.
+                          description: Names of the ServiceAccounts whose pods are
+                            called, or `*` for all of them.
                           items:
                             maxLength: 253
                             minLength: 1
-                            pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
                           minItems: 1
                           type: array
                           x-kubernetes-list-type: atomic
                       required:
-                      - from
                       - to
                       type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .from
+                        message: 'from or networks is required: write from: [] to
+                          admit nobody'
+                        rule: has(self.from) || has(self.networks)
                     maxItems: 128
                     nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
+                  default:
+                    description: Whether a ServiceAccount that no rule names in `to`
+                      admits every identity, or none. Defaults to `Allow`.
+                    enum:
+                    - Allow
+                    - Deny
+                    nullable: true
+                    type: string
                   exclude:
                     description: Services that are called directly and in plaintext,
                       as `NAME` or `NAMESPACE/NAME`.
@@ -11666,7 +11750,8 @@ spec:
                     nullable: true
                     type: string
                   namespaces:
-                    description: Other namespaces whose Services are captured too.
+                    description: Other namespaces whose Services Strict mode never
+                      calls in plaintext, and the hosts file captures.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -11677,7 +11762,8 @@ spec:
                     x-kubernetes-list-type: set
                   open:
                     description: Ports that accept every caller, even in plaintext,
-                      such as those for an ingress controller or Prometheus.
+                      such as those for an ingress controller or Prometheus. See the
+                      policy reference.
                     items:
                       allOf:
                       - anyOf:
@@ -11691,7 +11777,6 @@ spec:
                                 not: {}
                       properties:
                         ports:
-                          description: Container ports to open.
                           items:
                             maximum: 65535
                             minimum: 1
@@ -11701,12 +11786,10 @@ spec:
                           type: array
                           x-kubernetes-list-type: atomic
                         to:
-                          description: Names of the ServiceAccounts in this namespace
-                            whose pods open the ports. Defaults to all accounts.
                           items:
                             maxLength: 253
                             minLength: 1
-                            pattern: ^(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
+                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?(\*|[a-z0-9]([-a-z0-9.]*[a-z0-9])?)$
                             type: string
                           maxItems: 64
                           nullable: true
@@ -11718,6 +11801,25 @@ spec:
                     maxItems: 128
                     type: array
                     x-kubernetes-list-type: atomic
+                  skipNetworks:
+                    description: Networks that the application calls without the sidecar.
+                    items:
+                      maxLength: 43
+                      pattern: ^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})(/(3[0-2]|[12]?[0-9]))?|(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::)(/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))?)$
+                      type: string
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
+                  skipPorts:
+                    description: TCP ports that bypass the sidecar in both directions,
+                      with no encryption and no access rules.
+                    items:
+                      maximum: 65535
+                      minimum: 1
+                      type: integer
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
                 type: object
               namespaceSelector:
                 default: {}
@@ -11805,22 +11907,17 @@ spec:
                   properties:
                     accessLog:
                       description: Logs one line to standard output when a connection
-                        ends.
+                        ends. See the policy reference.
                       nullable: true
                       properties:
                         errorsOnly:
-                          description: Logs only connections and sessions that ended
-                            abnormally.
                           type: boolean
                         format:
-                          description: 'Log format. Default: Json.'
                           enum:
                           - Json
                           - Text
                           type: string
                         sampleOneIn:
-                          description: 'Logs one in this many connections or sessions,
-                            chosen at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
@@ -11832,22 +11929,18 @@ spec:
                       type: string
                     backendLimits:
                       description: Concurrency limits per backend, for this sidecar.
+                        See the policy reference.
                       properties:
                         maxConnections:
-                          description: Maximum connections per backend. Defaults to
-                            unlimited.
                           maximum: 1000000
                           minimum: 1
                           nullable: true
                           type: integer
                         maxQueued:
-                          description: 'Maximum queued clients. Default: 1024.'
                           maximum: 65536
                           minimum: 0
                           type: integer
                         queueTimeout:
-                          description: 'Time in the queue after which a client is
-                            disconnected. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -11983,12 +12076,10 @@ spec:
                           : false))'
                     backends:
                       description: Backend sources, balanced as one set. Defaults
-                        to the captured Service or host, if any.
+                        to the captured Service or host, if any. See the policy reference.
                       items:
                         properties:
                           addresses:
-                            description: Static addresses, `ip:port`, with ranges
-                              such as `10.9.0.{1...4}:9000`.
                             items:
                               maxLength: 80
                               not:
@@ -12036,8 +12127,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           dns:
-                            description: The addresses of a DNS name, re-resolved
-                              when its TTL expires. See the policy reference.
                             nullable: true
                             properties:
                               groupBy:
@@ -12072,8 +12161,6 @@ spec:
                               rule: has(self.port) != (has(self.record) && self.record
                                 == 'Srv')
                           service:
-                            description: The endpoints of a Kubernetes Service. Fields
-                              as in spec.http.service.
                             nullable: true
                             properties:
                               name:
@@ -12102,9 +12189,6 @@ spec:
                             - port
                             type: object
                           weight:
-                            description: 'Weight of each backend from this source,
-                              relative to the other backends of the site. Default:
-                              1.'
                             maximum: 1000
                             minimum: 0
                             type: integer
@@ -12144,19 +12228,15 @@ spec:
                                 not: {}
                       description: Active health checks for each backend. Defaults
                         to a TCP connect every 5s, over TLS if backendTls is set.
+                        See the policy reference.
                       properties:
                         enabled:
-                          description: 'Enables active health checks. Default: true.'
                           type: boolean
                         healthyThreshold:
-                          description: 'Number of consecutive successful checks that
-                            mark a backend up. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
                         http:
-                          description: Sends an HTTP GET, often to another port. See
-                            the policy reference.
                           nullable: true
                           properties:
                             expectedStatuses:
@@ -12193,20 +12273,14 @@ spec:
                           - path
                           type: object
                         interval:
-                          description: 'Interval between checks of a backend. Default:
-                            5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         jitterPercent:
-                          description: 'Random jitter as a percentage of the interval,
-                            to spread out checks from many sidecars. Default: 10.'
                           maximum: 100
                           minimum: 0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server. See the
-                            policy reference.
                           nullable: true
                           properties:
                             user:
@@ -12216,20 +12290,13 @@ spec:
                               type: string
                           type: object
                         panic:
-                          description: 'Panic mode: if no healthy backend is left,
-                            uses backends that fail checks but accept connections.
-                            Default: true.'
                           type: boolean
                         port:
-                          description: Port to send checks to. Defaults to the backend's
-                            port.
                           maximum: 65535
                           minimum: 1
                           nullable: true
                           type: integer
                         postgres:
-                          description: Checks that a PostgreSQL server accepts sessions,
-                            and optionally its role. See the policy reference.
                           nullable: true
                           properties:
                             database:
@@ -12268,8 +12335,6 @@ spec:
                               type: string
                           type: object
                         redis:
-                          description: Checks that a Redis server responds, and optionally
-                            its role. See the policy reference.
                           nullable: true
                           properties:
                             passwordSecret:
@@ -12306,13 +12371,10 @@ spec:
                           - message: user needs passwordSecret
                             rule: '!has(self.user) || has(self.passwordSecret)'
                         timeout:
-                          description: 'Timeout for each check. Default: 2s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         tls:
-                          description: TLS settings for the check, overriding backendTls.
-                            Fields as in spec.tcp.backendTls.
                           nullable: true
                           properties:
                             caSecret:
@@ -12388,8 +12450,6 @@ spec:
                               has(self.clientCertificateSecret) || (has(self.insecureSkipVerify)
                               ? self.insecureSkipVerify : false))'
                         udp:
-                          description: Sends a datagram and waits for a reply. See
-                            the policy reference.
                           nullable: true
                           properties:
                             expect:
@@ -12420,8 +12480,6 @@ spec:
                               one of them'
                             rule: '!has(self.expect) || !has(self.expectHex)'
                         unhealthyThreshold:
-                          description: 'Number of consecutive failed checks that mark
-                            a backend down. Default: 1.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -12461,23 +12519,18 @@ spec:
                           be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     keepAlive:
-                      description: 'TCP keepalive: detects dead peers on idle connections.'
+                      description: 'TCP keepalive: detects dead peers on idle connections.
+                        See the policy reference.'
                       properties:
                         after:
-                          description: 'Idle time before the first probe. Default:
-                            30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         interval:
-                          description: 'Interval between unanswered probes. Default:
-                            5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         probes:
-                          description: 'Number of unanswered probes that close the
-                            connection. Default: 3.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -12544,15 +12597,11 @@ spec:
                       nullable: true
                       type: string
                     proxyProtocol:
-                      description: PROXY protocol settings.
+                      description: PROXY protocol settings. See the policy reference.
                       properties:
                         accept:
-                          description: 'Requires a PROXY protocol v1 or v2 header
-                            and closes connections without one. Default: false.'
                           type: boolean
                         send:
-                          description: PROXY protocol version to send to backends,
-                            before any TLS handshake.
                           enum:
                           - V1
                           - V2
@@ -12563,18 +12612,14 @@ spec:
                     rebalance:
                       description: When a backend joins or recovers, closes excess
                         connections to other backends, longest idle first, so that
-                        clients reconnect.
+                        clients reconnect. See the policy reference.
                       nullable: true
                       properties:
                         connectionsPerSecond:
-                          description: 'Maximum connections that each sidecar closes
-                            per second. Default: 1.'
                           maximum: 1000
                           minimum: 1
                           type: integer
                         quiet:
-                          description: 'Minimum idle time before rebalancing closes
-                            a connection. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
@@ -12584,12 +12629,10 @@ spec:
                         rule: '(has(self.quiet) ? self.quiet : ''5s'').matches(''[1-9]'')'
                     routes:
                       description: Routes connections by TLS server name (SNI), without
-                        terminating TLS.
+                        terminating TLS. See the policy reference.
                       items:
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set. Fields
-                              as in spec.tcp.backends.
                             items:
                               properties:
                                 addresses:
@@ -12718,7 +12761,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           name:
-                            description: Name of the route in logs and metrics.
                             maxLength: 63
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -12728,8 +12770,6 @@ spec:
                                 a route: choose another name'
                               rule: self != 'all'
                           serverNames:
-                            description: Server names to match, such as `a.example.com`,
-                              or `*.example.com` for all subdomains.
                             items:
                               maxLength: 253
                               pattern: ^(\*\.)?[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?(\.[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?)*$
@@ -12782,11 +12822,10 @@ spec:
                       type: object
                     sites:
                       description: Sites in failover order, instead of `backends`.
+                        See the policy reference.
                       items:
                         properties:
                           backends:
-                            description: Backend sources, balanced as one set. Fields
-                              as in spec.tcp.backends.
                             items:
                               properties:
                                 addresses:
@@ -12915,7 +12954,6 @@ spec:
                             type: array
                             x-kubernetes-list-type: atomic
                           name:
-                            description: Name of the site in logs and metrics.
                             maxLength: 63
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -12942,24 +12980,17 @@ spec:
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                       type: string
                     timeouts:
-                      description: Connection timeouts.
+                      description: Connection timeouts. See the policy reference.
                       properties:
                         connect:
-                          description: 'Timeout for connecting to a backend, including
-                            TLS. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: 'Closes a connection with no traffic in either
-                            direction for this long. Default: 1h.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         user:
-                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection
-                            if sent data is unacknowledged for this long because the
-                            peer is dead or not reading.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -14235,6 +14266,10 @@ rules:
 - apiGroups: [""]
   resources: [pods, services, namespaces, nodes]
   verbs: [get, list, watch]
+# The ranges of cluster IPs, which meshed pods redirect.
+- apiGroups: [networking.k8s.io]
+  resources: [servicecidrs]
+  verbs: [get, list, watch]
 # Which CPU and memory a namespace lets a container have.
 - apiGroups: [""]
   resources: [resourcequotas, limitranges]
@@ -14511,7 +14546,7 @@ spec:
           timeoutSeconds: 2
         resources:
           limits:
-            memory: 256Mi
+            memory: 512Mi
           requests:
             cpu: 50m
             memory: 64Mi

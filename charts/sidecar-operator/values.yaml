@@ -136,6 +136,10 @@ relay:
   # extra memory for all EndpointSlices in the cluster and for one connection per sidecar (see `docs/cluster.md`).
   enabled: false
 
+# Networks of the cluster's pods and Services, as CIDR ranges. Meshed pods call other addresses directly. Empty means the
+# private ranges, 100.64.0.0/10, and the networks around the cluster's Services, nodes and their pod ranges.
+clusterNetworks: []
+
 nodeAgent:
   # Run a privileged DaemonSet that installs the rules of `capture: Redirect` for pods in namespaces that enforce the
   # baseline or restricted Pod Security Standard. The release namespace must allow privileged pods. After disabling it,
@@ -162,8 +166,9 @@ resources:
     # Memory request of each operator replica.
     memory: 64Mi
   limits:
-    # Memory limit of each operator replica. Memory usage grows with the number of pods and policies in the cluster.
-    memory: 256Mi
+    # Memory limit of each operator replica. Memory usage grows with the number of pods and policies in the cluster,
+    # and by about 40 KiB for each meshed pod.
+    memory: 512Mi
 
 serviceAccount:
   # Annotations for the operator's ServiceAccount.

@@ -1,5 +1,5 @@
-//! Fuzz targets for admission. Each takes raw bytes and panics if an invariant is violated. They are called
-//! by the fuzzer, and by a test that replays its corpus.
+//! Fuzz targets for admission and lookups. Each takes raw bytes and panics if an invariant is violated. They
+//! are called by the fuzzer, and by a test that replays its corpus.
 
 #![allow(clippy::unwrap_used, reason = "a violated invariant should panic")]
 
@@ -10,13 +10,14 @@ use serde_json::{Value, json};
 
 use crate::{
     inject::{InjectDecision, InjectRequest, InjectSettings, PlatformInfo, inject, services::NoServices},
+    lookup::RequestReader,
     webhook::AdmissionRequest,
 };
 
 /// A fuzz target's name, which is also its corpus directory, and its entry point.
 pub type FuzzTarget = (&'static str, fn(&[u8]));
 
-pub const TARGETS: [FuzzTarget; 1] = [("admission", admission)];
+pub const TARGETS: [FuzzTarget; 2] = [("admission", admission), ("lookup-requests", lookup_requests)];
 
 static POLICIES: LazyLock<[Arc<SidecarPolicy>; 2]> = LazyLock::new(|| {
     let policy = |name: &str, spec: Value| {
@@ -71,6 +72,15 @@ pub fn admission(bytes: &[u8]) {
         InjectDecision::Deny { error } => assert!(error.to_string().len() < 10_000),
         InjectDecision::Skip { .. } => {}
     }
+}
+
+/// Checks that the requests do not depend on how the body is split, and that errors stay short.
+pub fn lookup_requests(bytes: &[u8]) {
+    let whole = RequestReader::default().read(bytes);
+    let mut reader = RequestReader::default();
+    let split: Result<Vec<_>, _> = bytes.chunks(7).map(|chunk| reader.read(chunk)).collect();
+    assert_eq!(whole, split.map(|requests| requests.concat()));
+    assert!(whole.err().is_none_or(|error| error.to_string().len() < 4_096));
 }
 
 /// Returns `true` if `superset` contains every field of `subset`, and every list item in the same order. Null

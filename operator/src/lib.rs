@@ -12,6 +12,7 @@ pub mod identity;
 pub mod index;
 pub mod inject;
 mod listeners;
+mod lookup;
 mod plain_http;
 pub mod relay;
 mod resolve;

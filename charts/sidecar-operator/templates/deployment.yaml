@@ -95,6 +95,9 @@ spec:
         {{- if (.Values.nodeAgent).enabled }}
         - --node-agent
         {{- end }}
+        {{- with .Values.clusterNetworks }}
+        - --cluster-networks={{ join "," . }}
+        {{- end }}
         - --webhook-address=[::]:{{ .Values.webhook.port }}
         - --admin-address=[::]:{{ include "sidecar-operator.metricsPort" . }}
         {{- if (.Values.monitoring.authentication).enabled }}

@@ -31,6 +31,10 @@ rules:
 - apiGroups: [""]
   resources: [pods, services, namespaces, nodes]
   verbs: [get, list, watch]
+# The ranges of cluster IPs, which meshed pods redirect.
+- apiGroups: [networking.k8s.io]
+  resources: [servicecidrs]
+  verbs: [get, list, watch]
 # Which CPU and memory a namespace lets a container have.
 - apiGroups: [""]
   resources: [resourcequotas, limitranges]

@@ -55,7 +55,7 @@ tests:
   asserts:
   - equal:
       path: spec.template.spec.containers[0].resources
-      value: {requests: {cpu: 50m, memory: 64Mi}, limits: {memory: 256Mi}}
+      value: {requests: {cpu: 50m, memory: 64Mi}, limits: {memory: 512Mi}}
 - it: stays out of its nodes' network unless it is configured to use it
   asserts:
   - notExists: {path: spec.template.spec.hostNetwork}
@@ -203,3 +203,7 @@ tests:
   - contains: {path: "spec.template.spec.containers[0].args", content: --sidecar-image-pull-policy=Always}
   - contains: {path: "spec.template.spec.containers[0].args", content: --sidecar-image-pull-secret=mirror}
   - contains: {path: "spec.template.spec.containers[0].args", content: --sidecar-image-pull-secret=registry}
+- it: passes on the cluster's networks
+  set: {clusterNetworks: [10.0.0.0/8, "2001:db8::/48"]}
+  asserts:
+  - contains: {path: "spec.template.spec.containers[0].args", content: "--cluster-networks=10.0.0.0/8,2001:db8::/48"}

@@ -9,7 +9,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use crds::{
     policy::{ImagePullPolicy, InjectionMode},
-    units::{Duration, Quantity},
+    units::{Duration, IpNetwork, Quantity},
 };
 use hyper::Uri;
 
@@ -119,6 +119,11 @@ pub struct RunArgs {
     /// Leave the redirect rules of pods in namespaces that forbid NET_ADMIN to the node agent
     #[arg(long)]
     pub node_agent: bool,
+
+    /// Networks of the cluster's pods and Services, which meshed pods redirect to their sidecars [default: the
+    /// private ranges, and those that the cluster reports]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub cluster_networks: Vec<IpNetwork>,
 
     /// Listen address of the webhook (TLS)
     #[arg(long, default_value = "[::]:10250", value_name = "IP:PORT")]

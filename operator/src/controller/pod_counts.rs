@@ -195,7 +195,7 @@ struct DriftDetector<'a> {
     template_hashes_by_annotations: HashMap<BTreeMap<String, String>, Vec<String>>,
     /// Service ports whose traffic would be redirected to the sidecar in a new pod.
     captured_ports: Vec<CapturedPort>,
-    mesh: MeshDrift<'a>,
+    mesh: MeshDrift,
     /// The comparison depends only on a pod's annotations, which the pods of a workload share.
     is_current_by_annotations: HashMap<MetadataMap, bool>,
 }

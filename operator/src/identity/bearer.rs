@@ -3,6 +3,8 @@
 //! The ServiceAccount and pod come from a TokenReview; no claim in the request itself is trusted. The policy
 //! comes from the annotation that the webhook put on the pod.
 
+use std::sync::Arc;
+
 use crds::names::{self, identity::TOKEN_AUDIENCE};
 use k8s_openapi::api::{
     authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus},
@@ -25,20 +27,22 @@ struct TokenIdentity {
     pod_uid: String,
 }
 
-/// Authenticates `token` and returns the certificate subject that its holder is entitled to.
+/// Authenticates `token` and returns the certificate subject that its holder is entitled to, and its pod.
 pub(super) async fn authenticate(
     client: &Client,
     index: &Index,
     token: &str,
-) -> Result<CertSubject, IssueCertError> {
+) -> Result<(CertSubject, Arc<PodInfo>), IssueCertError> {
     let spec =
         TokenReviewSpec { token: Some(token.to_owned()), audiences: Some(vec![TOKEN_AUDIENCE.to_owned()]) };
     let review = TokenReview { spec, ..TokenReview::default() };
     let reviewed = Api::all(client.clone()).create(&PostParams::default(), &review).await;
     let status = reviewed.map_err(|error| IssueCertError::ApiServer(Some(error)))?.status.unwrap_or_default();
     let bearer = parse_token_review(status)?;
-    let policy = lookup_pod_policy(client, index, &bearer).await?;
-    Ok(CertSubject { namespace: bearer.namespace, service_account: bearer.service_account, policy })
+    let key = ObjectKey::new(&bearer.namespace, &bearer.pod);
+    let pod = find_pod(client, index, &key, &bearer.pod_uid).await?;
+    let policy = validate_policy_name(pod.injected_policy().unwrap_or_default(), &key)?;
+    Ok((CertSubject { namespace: bearer.namespace, service_account: bearer.service_account, policy }, pod))
 }
 
 fn parse_token_review(status: TokenReviewStatus) -> Result<TokenIdentity, IssueCertError> {
@@ -68,26 +72,22 @@ fn parse_token_review(status: TokenReviewStatus) -> Result<TokenIdentity, IssueC
     bearer().ok_or(IssueCertError::UnboundToken)
 }
 
-/// Returns the policy that injected the pod. Queries the API server if the cache has no injected pod with
-/// this name and UID.
-async fn lookup_pod_policy(
+/// Returns the pod with this name and UID. Queries the API server unless the cache has it as an injected pod.
+async fn find_pod(
     client: &Client,
     index: &Index,
-    bearer: &TokenIdentity,
-) -> Result<String, IssueCertError> {
-    let key = ObjectKey::new(&bearer.namespace, &bearer.pod);
-    let cached = index.pods.get(&key).filter(|pod| pod.uid == bearer.pod_uid);
-    if let Some(policy) = cached.as_deref().and_then(PodInfo::injected_policy) {
-        return validate_policy_name(policy, &key);
+    key: &ObjectKey,
+    uid: &str,
+) -> Result<Arc<PodInfo>, IssueCertError> {
+    if let Some(pod) = index.pods.get(key).filter(|pod| pod.uid == uid && pod.injected_policy().is_some()) {
+        return Ok(pod);
     }
     let pods = Api::<Pod>::namespaced(client.clone(), &key.namespace);
     let pod =
         pods.get_metadata_opt(&key.name).await.map_err(|error| IssueCertError::ApiServer(Some(error)))?;
-    let pod = pod.filter(|pod| pod.metadata.uid.as_ref() == Some(&bearer.pod_uid));
+    let pod = pod.filter(|pod| pod.metadata.uid.as_deref() == Some(uid));
     let pod = pod.ok_or_else(|| IssueCertError::PodNotFound(key.to_string()))?;
-    let info = PodInfo::parse(pod, false);
-    let policy = info.as_ref().and_then(PodInfo::injected_policy);
-    validate_policy_name(policy.ok_or_else(|| IssueCertError::NotInjected(key.to_string()))?, &key)
+    PodInfo::parse(pod, false).map(Arc::new).ok_or_else(|| IssueCertError::NotInjected(key.to_string()))
 }
 
 /// Checks that `policy` is a valid policy name before it goes into a certificate. Anyone who can write pods

@@ -18,10 +18,16 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use jiff::Timestamp;
 use kube::Client;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
 
 use super::{IdentitySigner, IssuerMetrics, bearer, csr, error::IssueCertError};
-use crate::index::Index;
+use crate::{
+    index::{Index, PodInfo},
+    inject::mesh::PodMesh,
+};
 
 /// Maximum request body size. A CSR with an 8192-bit RSA key is 3 KiB.
 const MAX_BODY_BYTES: usize = 16 << 10;
@@ -32,6 +38,8 @@ const MAX_CONCURRENT_REVIEWS: usize = 32;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for one TokenReview, plus one pod lookup if the pod is not cached.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a meshed pod's certificate may wait for the kubelet to report the pod's address.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State for the endpoint that issues identity certificates.
 pub struct IssuerState {
@@ -77,14 +85,27 @@ async fn issue_certificate(shared: &HandlerState, request: Request) -> Result<St
         .map_err(|_| IssueCertError::IncompleteBody)??;
     let key = csr::parse(&body)?;
     let IssuerState { client, index, signer, .. } = &shared.state;
-    let subject = {
+    let (subject, pod) = {
         let permit = timeout(QUEUE_TIMEOUT, shared.review_permits.acquire()).await;
         let _permit = permit.map_err(|_| IssueCertError::Overloaded)?;
         timeout(REVIEW_TIMEOUT, bearer::authenticate(client, index, &token))
             .await
             .map_err(|_| IssueCertError::ApiServer(None))??
     };
+    wait_for_address(&shared.state, &pod).await;
     Ok(signer.sign(&subject, &key, Timestamp::now().as_second())?)
+}
+
+/// Waits until lookups know a meshed pod's address. Its application starts once the sidecar has a certificate,
+/// and may then announce that address to its peers.
+async fn wait_for_address(IssuerState { index, metrics, .. }: &IssuerState, pod: &PodInfo) {
+    let is_meshed = PodMesh::from_annotations(&pod.annotations).capture.is_some();
+    if is_meshed && !index.api_health.outage().affects(&["pods"]) {
+        let started = Instant::now();
+        let _ = timeout(ADDRESS_TIMEOUT, index.addresses.wait_until(|book| book.knows_address_of(&pod.uid)))
+            .await;
+        metrics.address_wait.observe(started.elapsed().as_secs_f64());
+    }
 }
 
 /// Extracts the bearer token from the `Authorization` header.

@@ -6,7 +6,11 @@ use std::{collections::HashMap, time::Duration};
 use parking_lot::Mutex;
 use prometheus_client::{
     encoding::EncodeLabelSet,
-    metrics::{counter::Counter, family::Family},
+    metrics::{
+        counter::Counter,
+        family::Family,
+        histogram::{Histogram, exponential_buckets},
+    },
     registry::Registry,
 };
 use tokio::time::Instant;
@@ -39,6 +43,10 @@ crds::metrics! {
         "When sidecars have no identity: `Busy`, `ApiServer` and `Authority` are operator-side \
          problems, which are either transient or explained in its log";
 
+    ADDRESS_WAIT: Histogram = "sidecar_operator_identity_address_wait_seconds", &[],
+        "Time that the certificate of a meshed pod waited for the kubelet to report the pod's IP address",
+        "When meshed pods start slowly: the wait ends after three seconds";
+
     CA_EXPIRY: Gauge = "sidecar_operator_identity_ca_expiry_timestamp_seconds", &[],
         "Expiry time of the CA that this replica signs identity certificates with, in seconds since the \
          epoch; 0 if none is loaded",
@@ -50,22 +58,32 @@ crds::metrics! {
 pub struct IssuerMetrics {
     issued: Counter,
     rejected: Family<CauseLabels, Counter>,
+    pub(super) address_wait: Histogram,
     last_logged: Mutex<HashMap<RejectionCause, Instant>>,
 }
 
 impl IssuerMetrics {
     /// Registers the metrics. Call this once per process.
     pub fn register(registry: &mut Registry, signer: &IdentitySigner) -> Self {
-        let metrics =
-            Self { issued: Counter::default(), rejected: Family::default(), last_logged: Mutex::default() };
+        let metrics = Self::new();
         // Initialize every series to 0. Otherwise the first increment would not show up as an increase.
         for cause in RejectionCause::ALL {
             drop(metrics.rejected.get_or_create(&CauseLabels { cause }));
         }
         ISSUED.register(registry, metrics.issued.clone());
         REJECTED.register(registry, metrics.rejected.clone());
+        ADDRESS_WAIT.register(registry, metrics.address_wait.clone());
         CA_EXPIRY.register(registry, signer.ca_expiry.clone());
         metrics
+    }
+
+    fn new() -> Self {
+        Self {
+            issued: Counter::default(),
+            rejected: Family::default(),
+            address_wait: Histogram::new(exponential_buckets(0.01, 4.0, 5)),
+            last_logged: Mutex::default(),
+        }
     }
 
     pub(super) fn record_issued(&self) {
@@ -100,11 +118,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn logs_each_cause_once_per_minute() {
-        let metrics = IssuerMetrics {
-            issued: Counter::default(),
-            rejected: Family::default(),
-            last_logged: Mutex::default(),
-        };
+        let metrics = IssuerMetrics::new();
         assert!(metrics.should_log(RejectionCause::Token) && metrics.should_log(RejectionCause::Pod));
         assert!(!metrics.should_log(RejectionCause::Token));
         tokio::time::advance(LOG_INTERVAL).await;

@@ -16,6 +16,7 @@ mod handler;
 mod manager;
 mod metrics;
 mod plan;
+mod presented;
 mod signer;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ pub(crate) use metrics::DESCRIPTORS;
 pub use metrics::IssuerMetrics;
 pub use plan::IdentityLifetimes;
 pub(crate) use plan::InvalidLifetimesError;
+pub(crate) use presented::PresentedIdentity;
 #[cfg(test)]
 pub(crate) use signer::CertSubject;
 pub use signer::IdentitySigner;

@@ -5,9 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use crds::names;
+use crds::names::{self, annotations};
 
 use super::{
+    addresses::AddressChange,
     cache::{CacheChange, ObjectKey},
     objects::{NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo},
     policy_info::{ClusterPolicyInfo, PolicyInfo},
@@ -19,6 +20,12 @@ impl Index {
     /// Requeues the changed policies. If a policy's pod selection changed, requeues all policies in its
     /// namespace, because any pod there may now match a different one.
     pub(crate) fn on_policies_changed(&self, changes: &[CacheChange<PolicyInfo>]) {
+        let mut policies = changes.iter().filter_map(|change| change.after.as_ref()?.policy_or_placeholder());
+        if policies.any(|policy| policy.spec.mesh.is_some()) {
+            self.track_addresses();
+        }
+        self.addresses
+            .announce(changes.iter().map(|change| AddressChange::CallersIn(change.key.namespace.clone())));
         for change in changes {
             self.work_queue.enqueue([change.key.clone()]);
             self.work_queue.enqueue(self.combined_policies_containing(&change.key));
@@ -67,7 +74,12 @@ impl Index {
         {
             self.work_queue.enqueue(self.policies_where(|_| true));
         }
+        let mut policies = changes.iter().filter_map(|change| change.after.as_ref()?.policy_or_placeholder());
+        if policies.any(|policy| policy.spec.mesh.is_some()) {
+            self.track_addresses();
+        }
         if !edited.is_empty() {
+            self.addresses.announce([AddressChange::AllCallers]);
             for namespace in self.pods.namespaces() {
                 self.work_queue.enqueue(self.policies_in(&namespace));
                 self.work_queue.enqueue(edited.iter().map(|name| ObjectKey::new(&namespace, name)));
@@ -84,6 +96,7 @@ impl Index {
         let changed: BTreeSet<ObjectKey> = changes.iter().map(|change| change.key.clone()).collect();
         let mut services = self.services_routing_to(|service| changed.contains(service));
         services.extend(changed);
+        self.update_service_addresses(&services);
         self.requeue_policies_using_services(&services);
         self.work_queue.request_route_sync_if(!changes.is_empty());
     }
@@ -96,9 +109,11 @@ impl Index {
                 || self.mesh_namespaces(policy).iter().any(|namespace| namespace == service_namespace)
         };
         self.work_queue.enqueue(self.policies_where(is_used));
-        self.requeue_policies_using_services(
-            &self.services_routing_to(|service| service.namespace == service_namespace),
-        );
+        let mut services = self.services_routing_to(|service| service.namespace == service_namespace);
+        self.requeue_policies_using_services(&services);
+        services.extend(self.addresses.read().services_in(service_namespace).map(|(key, _)| key.clone()));
+        self.update_service_addresses(&services);
+        self.addresses.announce([AddressChange::AllCallers]);
     }
 
     pub(crate) fn on_namespaces_changed(&self, changes: &[CacheChange<NamespaceInfo>]) {
@@ -144,6 +159,14 @@ impl Index {
     /// Requeues the policies that the changed pods were injected with or are matched by.
     pub(crate) fn on_pods_changed(&self, changes: &[CacheChange<PodInfo>]) {
         self.work_queue.enqueue(self.apply_pod_changes(changes));
+        // Meshed pods can outlive their policy.
+        if changes
+            .iter()
+            .flat_map(|change| &change.after)
+            .any(|pod| pod.annotations.contains_key(annotations::MESH))
+        {
+            self.track_addresses();
+        }
         let mut added: HashMap<&str, usize> = HashMap::new();
         for CacheChange { key, before, after } in changes {
             let namespace = key.namespace.as_str();
@@ -196,6 +219,7 @@ impl Index {
             self.work_queue.enqueue(versions.into_iter().flatten().map(|info| info.policy.clone()));
             let [before, after] = versions.map(|info| info.as_ref().map(|info| &info.config_hashes));
             if before != after {
+                self.addresses.announce([AddressChange::CallersIn(change.key.namespace.clone())]);
                 self.work_queue.enqueue_poll(versions.into_iter().flatten().map(|info| info.policy.clone()));
             }
         }

@@ -7,9 +7,11 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use crds::{
     admin::configuration_hash,
+    mesh::MeshCapture,
     names::{self, annotations},
     policy::{MeshSpec, SidecarPolicySpec},
-    settings::{MAX_ITEMS_PER_MESH_RULE, MeshAccess, MeshAllowRule, MeshMode},
+    settings::{MAX_ITEMS_PER_MESH_RULE, MeshAccess, MeshAllowRule, MeshDefault, MeshMode},
+    units::IpNetwork,
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
@@ -42,12 +44,17 @@ struct MeshSource {
     policy: String,
     hash: String,
     mode: MeshMode,
+    default: MeshDefault,
     allow_rules: usize,
     open_rules: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     namespaces: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     exclude: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skip_ports: Vec<u16>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skip_networks: Vec<IpNetwork>,
 }
 
 impl MeshSelection {
@@ -66,7 +73,7 @@ impl MeshSelection {
         let mut open = access.open.into_iter();
         let to_block = |source: MeshSource| {
             let access = MeshAccess {
-                default: Default::default(),
+                default: source.default,
                 mode: source.mode,
                 allow: allow.by_ref().take(source.allow_rules).collect(),
                 open: open.by_ref().take(source.open_rules).collect(),
@@ -75,7 +82,8 @@ impl MeshSelection {
                 access,
                 namespaces: source.namespaces,
                 exclude: source.exclude,
-                ..MeshSpec::default()
+                skip_ports: source.skip_ports,
+                skip_networks: source.skip_networks,
             };
             MeshBlock { policy: source.policy, spec, state }
         };
@@ -97,7 +105,7 @@ pub(crate) fn applied_mesh_blocks(config_map: &ConfigMap) -> Vec<MeshBlock> {
     read().unwrap_or_default()
 }
 
-/// The `mesh` block of one policy.
+/// The `mesh` block of one policy, as it applies to one namespace.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct MeshBlock {
     pub(crate) policy: String,
@@ -110,7 +118,8 @@ enum MeshState {
     Active,
     /// No policy has a mesh any more, but meshed pods still run. The block is Permissive and has no rules.
     Removed,
-    /// The policy was deleted, or its mesh cannot be parsed. Its pods keep the last applied block.
+    /// The policy was deleted, its mesh cannot be parsed, or its mesh was removed while the sidecars rejected
+    /// plaintext. Its pods keep the last applied block.
     Retained,
 }
 
@@ -140,6 +149,7 @@ impl EffectiveMesh {
         }
         let active = merge_meshes(self.active_blocks().map(|block| &block.spec)).access;
         let named = named_accounts(&active);
+        let restricts_all = active.default == MeshDefault::Deny || named.contains("*");
         let by_policy = index.pods_by_policy(&key.namespace);
         let running: BTreeSet<&str> = by_policy
             .injected_pods(&key.name)
@@ -153,6 +163,7 @@ impl EffectiveMesh {
             access.clone_from(&previous.spec.access);
             if active.mode == MeshMode::Strict {
                 access.open.clear();
+                access.allow.iter_mut().for_each(|rule| rule.networks.clear());
             }
             access.allow.retain_mut(|rule| {
                 if !named.is_empty() && rule.to.iter().any(|account| account == "*") {
@@ -160,7 +171,7 @@ impl EffectiveMesh {
                     let valid = running.iter().filter(|account| names::is_valid_object_name(account));
                     rule.to = valid.map(|account| (*account).to_owned()).collect();
                 }
-                rule.to.retain(|account| !named.contains(account) && !named.contains("*"));
+                rule.to.retain(|account| !named.contains(account) && !restricts_all);
                 !rule.to.is_empty()
             });
         }
@@ -181,8 +192,11 @@ impl EffectiveMesh {
         let previous = applied.iter().find(|previous| previous.policy == policy);
         let mut kept = previous.map(|previous| previous.spec.access.clone()).unwrap_or_default();
         kept.mode = desired.mode;
+        kept.default = desired.default;
         kept.open.retain(|rule| desired.open.contains(rule));
-        kept.allow.retain(|rule| !rule.from.is_empty() && desired.allow.contains(rule));
+        kept.allow.retain(|rule| {
+            !(rule.from.is_empty() && rule.networks.is_empty()) && desired.allow.contains(rule)
+        });
         let mut to = Vec::from_iter(named_accounts(desired));
         if to.len() > MAX_ITEMS_PER_MESH_RULE as usize {
             to = vec!["*".to_owned()];
@@ -199,10 +213,13 @@ impl EffectiveMesh {
             policy: policy.clone(),
             hash: configuration_hash(&to_json(spec)),
             mode: spec.access.mode,
+            default: spec.access.default,
             allow_rules: spec.access.allow.len(),
             open_rules: if spec.access.mode == self.spec.access.mode { spec.access.open.len() } else { 0 },
             namespaces: spec.namespaces.clone(),
             exclude: spec.exclude.clone(),
+            skip_ports: spec.skip_ports.clone(),
+            skip_networks: spec.skip_networks.clone(),
         };
         MeshSelection {
             policy: self.blocks.first().map(|block| block.policy.clone()).unwrap_or_default(),
@@ -211,6 +228,11 @@ impl EffectiveMesh {
             sources: self.blocks.iter().map(to_source).collect(),
         }
     }
+}
+
+/// Resolves the namespaces in the rules, so that older sidecars understand them too.
+fn mesh_for_namespace(mesh: &MeshSpec, namespace: &str) -> MeshSpec {
+    MeshSpec { access: mesh.access.for_namespace(namespace), ..mesh.clone() }
 }
 
 fn merge_blocks(blocks: &[MeshBlock]) -> MeshSpec {
@@ -230,7 +252,11 @@ impl Index {
     pub(crate) fn effective_mesh(&self, key: &ObjectKey, spec: &SidecarPolicySpec) -> Option<EffectiveMesh> {
         let blocks = match &spec.mesh {
             Some(mesh) if names::first_policy_name(&key.name) == key.name => {
-                vec![MeshBlock { policy: key.name.clone(), spec: mesh.clone(), state: MeshState::Active }]
+                vec![MeshBlock {
+                    policy: key.name.clone(),
+                    spec: mesh_for_namespace(mesh, &key.namespace),
+                    state: MeshState::Active,
+                }]
             }
             _ => self.mesh_blocks(key),
         };
@@ -242,17 +268,19 @@ impl Index {
         policies.retain(|policy| policy.spec.mesh.is_some() || !is_unreadable(policy));
         let active = policies.iter().filter_map(|policy| {
             Some(MeshBlock {
-                spec: policy.spec.mesh.clone()?,
+                spec: mesh_for_namespace(policy.spec.mesh.as_ref()?, &key.namespace),
                 policy: policy.name_any(),
                 state: MeshState::Active,
             })
         });
         let mut blocks: Vec<MeshBlock> = active.collect();
         let by_policy = self.pods_by_policy(&key.namespace);
-        if by_policy
-            .injected_pods(&key.name)
-            .all(|pod| PodMesh::from_annotations(&pod.annotations).capture.is_none())
-        {
+        let captures = || {
+            by_policy
+                .injected_pods(&key.name)
+                .filter_map(|pod| PodMesh::from_annotations(&pod.annotations).capture)
+        };
+        if captures().next().is_none() {
             return blocks;
         }
         let main = names::first_policy_name(&key.name);
@@ -263,6 +291,12 @@ impl Index {
         );
         if !blocks.is_empty() {
             return blocks;
+        }
+        // Nothing but the configuration keeps the ports of these pods closed.
+        if recorded.iter().any(|block| block.spec.access.mode == MeshMode::Strict)
+            && captures().any(|capture| capture == MeshCapture::Transparent)
+        {
+            return recorded;
         }
         for block in &mut recorded {
             block.spec.access = MeshAccess::default();
@@ -279,7 +313,7 @@ impl Index {
 
     /// Returns `true` if the ConfigMap of `key` has the rules of this version of `policy`'s mesh.
     pub(crate) fn is_mesh_written(&self, key: &ObjectKey, policy: &str, mesh: &MeshSpec) -> bool {
-        let hash = configuration_hash(&to_json(mesh));
+        let hash = configuration_hash(&to_json(&mesh_for_namespace(mesh, &key.namespace)));
         let sources = self.recorded_mesh(key).unwrap_or_default().sources;
         sources.iter().any(|source| source.policy == policy && source.hash == hash)
     }

@@ -2,8 +2,9 @@
 //! changes to affected policies.
 //!
 //! Every replica holds a complete index. The watches write to it; the controller, the webhook, the identity
-//! endpoint and the relay read from it.
+//! endpoint, the lookups and the relay read from it.
 
+mod addresses;
 mod cache;
 mod changes;
 mod effective;
@@ -12,7 +13,9 @@ mod gateway_watches;
 mod intern;
 mod lenient;
 mod mesh;
+mod networks;
 mod objects;
+mod older_images;
 mod owned;
 mod pods_by_policy;
 mod policies;
@@ -31,6 +34,7 @@ mod watch_loop;
 mod watches;
 mod work_queue;
 
+pub(crate) use addresses::{AddressBook, AddressChange, ChangeQueue, MeshedPod, ServiceEntry};
 pub(crate) use cache::CacheChange;
 pub use cache::ObjectKey;
 pub(crate) use intern::MetadataMap;

@@ -85,7 +85,7 @@ impl Index {
     }
 
     /// Returns the existing policies that `key` names, in order, with placeholders for unparsable ones.
-    pub(super) fn source_policies(&self, key: &ObjectKey) -> Vec<Arc<SidecarPolicy>> {
+    pub(crate) fn source_policies(&self, key: &ObjectKey) -> Vec<Arc<SidecarPolicy>> {
         let policies = self.effective_policies(&key.namespace);
         let find = |name: &str| policies.iter().find(|policy| policy.metadata.name.as_deref() == Some(name));
         let parts =

@@ -52,6 +52,7 @@ impl Index {
         };
         let edited = changes.iter().filter(|change| !is_same(change));
         let routes = edited.flat_map(|change| change.before.iter().chain(&change.after));
+        routes.clone().for_each(|route| self.announce_route(route));
         let services: BTreeSet<ObjectKey> = routes.flat_map(|route| route.parent_services()).collect();
         self.requeue_policies_using_services(&services);
         self.work_queue.request_route_sync_if(!changes.is_empty());

@@ -9,7 +9,7 @@ use super::{CacheChange, Index, ObjectKey};
 
 /// The label that Kubernetes puts on the EndpointSlices of headless Services.
 pub(crate) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
 /// The ports of one EndpointSlice. Endpoints are not stored, so that pod churn does not requeue policies.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,16 +3,22 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use crds::names::{self, labels};
+use crds::{
+    names::{self, labels},
+    units::IpNetwork,
+};
 use k8s_openapi::api::core::v1::Pod;
 use kube::core::PartialObjectMeta;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
+    addresses::AddressIndex,
     cache::{ObjectKey, WatchCache},
     effective::EffectivePolicyCache,
     intern::MetadataInterner,
     objects::{CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo},
+    older_images::OlderImages,
     owned::{self, OwnedKind},
     pods_by_policy::PodsByNamespace,
     policy_info::{ClusterPolicyInfo, PolicyInfo},
@@ -23,7 +29,7 @@ use super::{
 };
 use crate::{
     api_health::ApiServerHealth,
-    inject::{SYSTEM_NAMESPACE, cluster::ClusterInfo},
+    inject::{ClusterNetworks, SYSTEM_NAMESPACE, cluster::ClusterInfo},
     sidecars::DesiredConfig,
 };
 
@@ -37,9 +43,12 @@ pub struct Index {
     pub(crate) endpoint_slices: WatchCache<SlicePorts>,
     pub(crate) namespaces: WatchCache<NamespaceInfo>,
     pub pods: WatchCache<PodInfo>,
+    pub(crate) addresses: AddressIndex,
     /// Deduplicates pod labels and annotations.
     pub(crate) interner: MetadataInterner,
     pub(crate) nodes: WatchCache<NodeInfo>,
+    pub(super) networks: NetworkSources,
+    pub(super) older_images: OlderImages,
     pub(crate) cpu_quotas: WatchCache<CpuQuotaInfo>,
     pub(crate) limit_ranges: WatchCache<LimitRangeInfo>,
     /// Gateway API HTTPRoutes. Empty if the Gateway API CRDs are not installed.
@@ -69,6 +78,17 @@ pub struct Index {
     excluded_namespaces: Vec<String>,
 }
 
+/// The cluster's networks, and the objects from which they are derived.
+#[derive(Default)]
+pub(super) struct NetworkSources {
+    /// The value of `--cluster-networks`. Its lock also orders the updates of `current`.
+    pub(super) configured: Mutex<Vec<IpNetwork>>,
+    /// Empty before Kubernetes 1.33.
+    pub(super) service_ranges: WatchCache<Vec<IpNetwork>>,
+    pub(super) nodes: WatchCache<Vec<IpNetwork>>,
+    pub(super) current: ArcSwap<ClusterNetworks>,
+}
+
 impl Default for Index {
     fn default() -> Self {
         Self {
@@ -78,8 +98,11 @@ impl Default for Index {
             endpoint_slices: WatchCache::default(),
             namespaces: WatchCache::default(),
             pods: WatchCache::default(),
+            addresses: AddressIndex::default(),
             interner: MetadataInterner::default(),
             nodes: WatchCache::default(),
+            networks: NetworkSources::default(),
+            older_images: OlderImages::default(),
             cpu_quotas: WatchCache::default(),
             limit_ranges: WatchCache::default(),
             http_routes: WatchCache::default(),
@@ -128,6 +151,11 @@ impl Index {
         self.namespaces.wait_until_synced().await;
         self.pods.wait_until_synced().await;
         self.nodes.wait_until_synced().await;
+        self.networks.service_ranges.wait_until_synced().await;
+        if self.addresses.is_active() {
+            // The meshed pods show which images need an older capture.
+            self.addresses.pods.wait_until_synced().await;
+        }
     }
 
     /// Waits until all caches except quotas and LimitRanges are synced.
@@ -151,6 +179,7 @@ impl Index {
             && self.namespaces.is_synced()
             && self.pods.is_synced()
             && self.nodes.is_synced()
+            && self.networks.service_ranges.is_synced()
             && self.http_routes.is_synced()
             && self.grpc_routes.is_synced()
             && self.reference_grants.is_synced()

@@ -99,6 +99,38 @@ pub(crate) fn add_slice(index: &Index, service: &ObjectKey, name: &str, ports: &
     index.on_slices_changed(&index.endpoint_slices.apply_event(event, SlicePorts::parse));
 }
 
+/// Sets the ready endpoints of a Service, each given as a pod's name and IP. The name doubles as the UID.
+pub(crate) fn add_endpoints(index: &Index, service: &ObjectKey, pods: &[(&str, &str)]) {
+    index.apply_slice_addresses(Event::Apply(serde_json::from_value(slice_json(service, pods)).unwrap()));
+}
+
+/// Builds the EndpointSlice for [`add_endpoints`], whose unnamed port leads to 8080.
+pub(crate) fn slice_json(service: &ObjectKey, pods: &[(&str, &str)]) -> Value {
+    let labels = json!({"kubernetes.io/service-name": service.name});
+    let endpoint = |(name, ip): &(&str, &str)| json!({"addresses": [ip], "targetRef": {"kind": "Pod", "name": name, "uid": name}});
+    json!({
+        "metadata": {"namespace": service.namespace, "name": service.name, "labels": labels},
+        "addressType": "IPv4", "ports": [{"port": 8080}], "endpoints": Vec::from_iter(pods.iter().map(endpoint)),
+    })
+}
+
+/// Adds the address of a pod with transparent capture. Its name doubles as its UID.
+pub(crate) fn add_meshed_pod(index: &Index, namespace: &str, name: &str, ip: &str) {
+    index.apply_pod_addresses(Event::Apply(
+        serde_json::from_value(meshed_pod_json(namespace, name, ip)).unwrap(),
+    ));
+}
+
+/// Builds the pod for [`add_meshed_pod`].
+pub(crate) fn meshed_pod_json(namespace: &str, name: &str, ip: &str) -> Value {
+    let sidecar = json!({"name": "sidecar", "env": [{"name": "SIDECAR_MESH", "value": "Transparent"}]});
+    json!({
+        "metadata": {"namespace": namespace, "name": name, "uid": name},
+        "spec": {"serviceAccountName": "web", "initContainers": [{"name": "sidecar-redirect"}, sidecar]},
+        "status": {"podIPs": [{"ip": ip}]},
+    })
+}
+
 /// Adds an HTTPRoute with this YAML spec.
 pub(crate) fn add_http_route(index: &Index, namespace: &str, name: &str, spec: &str) {
     add_route::<false>(index, namespace, name, spec);

@@ -22,9 +22,11 @@ use kube::{
 };
 
 use super::{
+    addresses::watch_addresses,
     cache::ObjectKey,
     gateway_watches::{watch_grants, watch_optional_kind, watch_routes},
     lenient::MaybeParsed,
+    networks::watch_service_ranges,
     objects::{CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, ServiceInfo},
     owned::OwnedKind,
     policy_info::{ClusterPolicyInfo, PolicyInfo},
@@ -60,6 +62,9 @@ pub fn index_watches(client: &Client, index: &Arc<Index>) -> Vec<BoxFuture<'stat
         }),
         run_watch(client, all(), index, |index, event: Event<Service>| {
             let changes = index.services.apply_event(event, ServiceInfo::parse);
+            if !changes.is_empty() {
+                index.update_estimated_service_range();
+            }
             index.on_services_changed(&changes);
         }),
         run_watch(client, all(), index, |index, event: Event<PartialObjectMeta<Namespace>>| {
@@ -68,6 +73,8 @@ pub fn index_watches(client: &Client, index: &Arc<Index>) -> Vec<BoxFuture<'stat
         }),
         watch_pods(client, unfinished, index),
         run_watch(client, all().page_size(NODES_PER_PAGE), index, |index, event: Event<Node>| {
+            index.apply_node_addresses(event.clone());
+            index.record_node_networks(event.clone());
             if !index.nodes.apply_event(event, NodeInfo::parse).is_empty() {
                 index.on_nodes_changed();
             }
@@ -112,7 +119,9 @@ pub fn index_watches(client: &Client, index: &Arc<Index>) -> Vec<BoxFuture<'stat
     }));
     watches.push(watch_routes::<false>(client, index));
     watches.push(watch_routes::<true>(client, index));
+    watches.push(watch_service_ranges(client, index));
     watches.push(watch_grants(client, index));
+    watches.push(watch_addresses(client, index));
     watches.push(Arc::clone(&index.api_health).run_probe_loop(client.clone()).boxed());
     watches
 }

@@ -161,7 +161,13 @@ pub enum InjectError {
          cannot be closed: {why}. Remove that cause, or give the pod another policy. Where NET_ADMIN is \
          forbidden, install the node agent (Helm value nodeAgent.enabled)"
     )]
-    FilterUnavailable { policy: String, why: String },
+    CaptureUnavailable { policy: String, why: String },
+
+    #[error(
+        "policy {policy} sets mesh.mode: Strict, but container {container} runs with the sidecar's group, so \
+         its calls would not be encrypted: change runAsGroup"
+    )]
+    ExemptContainer { policy: String, container: String },
 
     #[error("the pod has no spec: add one with containers")]
     NoSpec,

@@ -4,63 +4,65 @@
 use std::collections::{BTreeMap, HashSet};
 
 use crds::{
-    captured::CapturedPort,
-    mesh::MeshCapture,
-    names::annotations,
-    policy::{MeshSpec, SidecarPolicySpec},
+    captured::CapturedPort, mesh::MeshCapture, names::annotations, policy::SidecarPolicySpec,
+    settings::MeshAccess,
 };
 
 use super::{
     InjectSettings,
     captured::{BypassedHostname, names::mesh_service_ports},
-    mesh::{PodMesh, desired_capture},
+    mesh::{PodMesh, desired_capture, requires_redirect},
     services::ServiceInfoSource,
 };
 
 /// The state of the mesh that a policy's pods are compared with.
-pub(crate) struct MeshDrift<'a> {
-    mesh: Option<&'a MeshSpec>,
-    desired: Option<MeshCapture>,
+pub(crate) struct MeshDrift {
+    /// The record of a new pod with redirect rules, or `None` without a mesh.
+    redirected: Option<PodMesh>,
+    /// The rules for the pods' namespace. The filter of an older sidecar image depends on `open`.
+    access: MeshAccess,
     /// Whether new pods get the hosts file, by request or because Redirect is unavailable.
     uses_hosts_file: bool,
     /// The short name and ports of each Service for the hosts file.
     services: Vec<(String, Vec<CapturedPort>)>,
 }
 
-impl<'a> MeshDrift<'a> {
+impl MeshDrift {
     pub(crate) fn new(
-        spec: &'a SidecarPolicySpec,
+        spec: &SidecarPolicySpec,
         namespace: &str,
         services: &dyn ServiceInfoSource,
         settings: &InjectSettings,
     ) -> Self {
-        let desired = desired_capture(spec);
-        let uses_hosts_file = match desired {
+        let uses_hosts_file = match desired_capture(spec) {
             Some(MeshCapture::HostsFile) => true,
-            Some(MeshCapture::Transparent | MeshCapture::Redirect) => {
-                !settings.node_agent && !services.allows_net_admin(namespace)
+            Some(_) => {
+                !requires_redirect(spec) && !settings.node_agent && !services.allows_net_admin(namespace)
             }
-            Some(MeshCapture::Filtered) | None => false,
+            None => false,
         };
         let mesh = spec.mesh.as_ref();
+        let redirected = mesh.map(|mesh| PodMesh::transparent(mesh, &services.networks()));
         let services = mesh
             .filter(|_| uses_hosts_file)
             .map(|mesh| mesh_service_ports(mesh, namespace, services, &settings.cluster_domain));
-        Self { mesh, desired, uses_hosts_file, services: services.unwrap_or_default() }
+        let access = mesh.map(|mesh| mesh.access.for_namespace(namespace)).unwrap_or_default();
+        Self { redirected, access, uses_hosts_file, services: services.unwrap_or_default() }
     }
 
-    /// Returns `true` if a meshed pod has another capture or other open ports than a new pod would get, or if
+    /// Returns `true` if a meshed pod has another capture or other kernel rules than a new pod would get, or if
     /// its hosts file lacks a newer Service or port.
     pub(crate) fn is_outdated(&self, annotations: &BTreeMap<String, String>) -> bool {
         let pod = PodMesh::from_annotations(annotations);
         match pod.capture {
-            None => false,
+            None | Some(MeshCapture::Redirect) => false,
             Some(MeshCapture::HostsFile) => !self.uses_hosts_file || self.misses_service(&pod, annotations),
-            Some(MeshCapture::Transparent | MeshCapture::Redirect) => self.desired != pod.capture,
+            Some(MeshCapture::Transparent) => {
+                self.redirected.as_ref().is_none_or(|new| !pod.has_rules_of(new))
+            }
             Some(MeshCapture::Filtered) => {
                 let account = annotations.get(annotations::SERVICE_ACCOUNT).map_or("default", String::as_str);
-                self.desired != pod.capture
-                    || self.mesh.is_some_and(|mesh| mesh.access.open_ports("", account) != pod.open)
+                self.access.open_ports("", account) != pod.open
             }
         }
     }
@@ -86,8 +88,9 @@ impl<'a> MeshDrift<'a> {
     /// Returns a text that changes whenever replacing a pod could have another result, or `None` for a policy
     /// without a mesh.
     pub(crate) fn fingerprint(&self) -> Option<String> {
-        let open = serde_json::to_string(&self.mesh?.access.open).unwrap_or_default();
+        let rules =
+            serde_json::to_string(&(self.redirected.as_ref()?, &self.access.open)).unwrap_or_default();
         let ports: Vec<_> = self.services.iter().map(|(_, ports)| CapturedPort::format_list(ports)).collect();
-        Some(format!("{open} {} {}", self.uses_hosts_file, ports.join(",")))
+        Some(format!("{rules} {} {}", self.uses_hosts_file, ports.join(",")))
     }
 }

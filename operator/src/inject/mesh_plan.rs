@@ -3,7 +3,10 @@
 
 use crds::{
     config::Transport,
-    mesh::{MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, SERVED_PORTS_ENV_VAR, ServedPort},
+    mesh::{
+        ACCOUNT_ENV_VAR, MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, PORT_NAMES_ENV_VAR,
+        SERVED_PORTS_ENV_VAR, STRICT_GENERATION_ENV_VAR, ServedPort,
+    },
     names::{MESH_REDIRECT_PORT, MESH_TUNNEL_PORT},
     policy::{SidecarPolicy, SidecarPolicySpec},
 };
@@ -12,10 +15,11 @@ use serde_json::{Value, json};
 
 use super::{
     InjectError, InjectRequest, InjectSettings, captured, conflict,
-    mesh::{PodMesh, desired_capture, members, probes::ProbeRewrite},
+    mesh::{PodMesh, desired_capture, members, older_capture, probes::ProbeRewrite, requires_redirect},
     patch::{self, PatchOperation, field_ref_env},
     placement::SidecarPlacement,
-    pod::{PodView, is_redirect_container, name},
+    pod::{PodView, is_redirect_container, name, named_tcp_port},
+    user::SidecarUser,
 };
 
 /// Names of the proxy containers that other meshes inject.
@@ -27,16 +31,20 @@ const OTHER_MESH_PROXIES: [&str; 5] =
 pub(super) struct MeshPlan {
     pub(super) record: PodMesh,
     served_ports: Vec<ServedPort>,
+    port_names: Vec<String>,
+    strict_generation: Option<i64>,
     probes: ProbeRewrite,
 }
 
 impl MeshPlan {
-    /// Plans for a pod that has no sidecar yet. Fails if the policy requires the inbound filter and the pod
-    /// cannot have it.
+    /// Plans for a pod that has no sidecar yet. Fails if the policy requires redirect rules and the pod
+    /// cannot have them. `supported` is the requested capture in the form that the sidecar's image supports.
     pub(super) fn for_new_pod(
         request: &InjectRequest<'_>,
         policy: &SidecarPolicy,
         placement: SidecarPlacement,
+        supported: Option<MeshCapture>,
+        user: SidecarUser,
         settings: &InjectSettings,
     ) -> Result<Self, InjectError> {
         let Some(desired) = desired_capture(&policy.spec) else { return Ok(Self::default()) };
@@ -49,41 +57,65 @@ impl MeshPlan {
             Some(why) => (None, Some(why)),
             None => match redirect_problem() {
                 Some(why) => (Some(MeshCapture::HostsFile), Some(why)),
-                None => (Some(desired), None),
+                None => (supported, None),
             },
         };
         match why {
-            Some(why) if desired == MeshCapture::Filtered => {
-                Err(InjectError::FilterUnavailable { policy: policy.name_any(), why })
+            Some(why) if requires_redirect(&policy.spec) => {
+                Err(InjectError::CaptureUnavailable { policy: policy.name_any(), why })
             }
-            why => Ok(Self::new(request, &policy.spec, PodMesh { capture, why, ..PodMesh::default() })),
+            why => Self::new(request, policy, user, PodMesh { capture, why, ..PodMesh::default() }),
         }
     }
 
     /// Plans for a pod that already has its sidecar, and therefore keeps its capture.
-    pub(super) fn for_injected_pod(request: &InjectRequest<'_>, spec: &SidecarPolicySpec) -> Self {
+    pub(super) fn for_injected_pod(
+        request: &InjectRequest<'_>,
+        policy: &SidecarPolicy,
+        user: SidecarUser,
+    ) -> Result<Self, InjectError> {
         let pod = PodView::new(request.pod);
-        let capture = pod.sidecar_env(MESH_ENV_VAR).and_then(|(_, value)| value.parse().ok());
+        let capture = injected_capture(&pod);
         let why = PodMesh::from_annotations(&pod.annotations().unwrap_or_default()).why;
-        Self::new(request, spec, PodMesh { capture, why, ..PodMesh::default() })
+        Self::new(request, policy, user, PodMesh { capture, why, ..PodMesh::default() })
     }
 
-    fn new(request: &InjectRequest<'_>, spec: &SidecarPolicySpec, mut record: PodMesh) -> Self {
+    fn new(
+        request: &InjectRequest<'_>,
+        policy: &SidecarPolicy,
+        user: SidecarUser,
+        record: PodMesh,
+    ) -> Result<Self, InjectError> {
         let pod = PodView::new(request.pod);
-        let mut probes = ProbeRewrite::default();
-        if record.capture == Some(MeshCapture::Filtered) {
-            record.open = match &spec.mesh {
-                Some(mesh) => mesh.access.open_ports("", pod.service_account()),
-                None => captured::filter_open_ports(&pod),
-            };
-            probes = ProbeRewrite::new(&pod, &record.open, request.uid);
+        let mut plan = Self { record, ..Self::default() };
+        let Some(capture) = plan.record.capture else { return Ok(plan) };
+        plan.served_ports = members::served_ports(request);
+        plan.port_names = port_names(&pod);
+        let Some(mesh) = policy.spec.mesh.as_ref().filter(|_| capture.redirects()) else { return Ok(plan) };
+        if capture == MeshCapture::Transparent {
+            plan.record = PodMesh::transparent(mesh, &request.services.networks());
+            plan.probes = ProbeRewrite::new(&pod, &plan.record.skip_ports, request.uid);
+        } else if capture == MeshCapture::Filtered {
+            plan.record.open = mesh.access.open_ports(request.namespace, pod.service_account());
+            plan.probes = ProbeRewrite::new(&pod, &plan.record.open, request.uid);
         }
-        let served_ports = record.capture.map(|_| members::served_ports(request)).unwrap_or_default();
-        Self { record, served_ports, probes }
+        plan.record.exempt = user.exempt_containers(&pod);
+        if !requires_redirect(&policy.spec) {
+            // A patch cannot remove the variable from a copied pod, but every generation is greater than zero.
+            plan.strict_generation = pod.sidecar_env(STRICT_GENERATION_ENV_VAR).map(|_| 0);
+        } else if let Some(container) = plan.record.exempt.pop() {
+            return Err(InjectError::ExemptContainer { policy: policy.name_any(), container });
+        } else {
+            plan.strict_generation = policy.metadata.generation;
+        }
+        Ok(plan)
     }
 
     /// Returns the admission warning if the pod gets less than its policy requests.
     pub(super) fn warning(&self) -> Option<String> {
+        if matches!(self.record.capture, Some(MeshCapture::Redirect | MeshCapture::Filtered)) {
+            return Some("the sidecar image is too old to mesh calls to pod IPs or keep callers' addresses: use a newer tag".to_owned());
+        }
         let why = self.record.why.as_ref()?;
         Some(match self.record.capture {
             None => format!("the pod is not meshed: {why}"),
@@ -97,16 +129,20 @@ impl MeshPlan {
         let fixed = [
             json!({"name": MESH_ENV_VAR, "value": capture.as_str()}),
             field_ref_env(POD_UID_ENV_VAR, "metadata.uid"),
+            field_ref_env(ACCOUNT_ENV_VAR, "spec.serviceAccountName"),
         ];
         let derived = self.derived_env_vars().map(|(name, value)| json!({"name": name, "value": value}));
         fixed.into_iter().chain(derived).collect()
     }
 
-    /// Returns the variables that depend on the pod's containers, which another webhook may change.
+    /// Returns the variables that depend on the policy or the containers, and may differ in a second admission.
     fn derived_env_vars(&self) -> impl Iterator<Item = (&'static str, String)> {
         let ports: Vec<String> = self.served_ports.iter().map(ServedPort::to_string).collect();
         let ports = (!ports.is_empty()).then(|| (SERVED_PORTS_ENV_VAR, ports.join(",")));
-        ports.into_iter().chain(self.probes.env_var())
+        let names = (!self.port_names.is_empty()).then(|| (PORT_NAMES_ENV_VAR, self.port_names.join(",")));
+        let strict =
+            self.strict_generation.map(|generation| (STRICT_GENERATION_ENV_VAR, generation.to_string()));
+        ports.into_iter().chain(names).chain(strict).chain(self.probes.env_var())
     }
 
     /// Returns the patch that rewrites the probes and updates the variables of an existing sidecar. The paths
@@ -118,18 +154,41 @@ impl MeshPlan {
     }
 }
 
-/// Returns `true` if a meshed pod has since received a container that rules out the mesh.
-pub(super) fn has_new_obstacle(pod: &PodView<'_>) -> bool {
-    pod.sidecar_env(MESH_ENV_VAR).is_some() && find_obstacle(pod, SidecarPlacement::Native).is_some()
+/// Returns `true` if an injected pod cannot keep its capture. Its manifest may be older than the policy or the
+/// operator, or another webhook may have added a container that rules out the mesh.
+pub(super) fn needs_new_injection(
+    pod: &PodView<'_>,
+    spec: &SidecarPolicySpec,
+    settings: &InjectSettings,
+) -> bool {
+    let lacks_rules = !pod.init_containers().iter().any(is_redirect_container);
+    let has_obstacle = || find_obstacle(pod, SidecarPlacement::Native).is_some();
+    match injected_capture(pod) {
+        None => requires_redirect(spec),
+        Some(MeshCapture::HostsFile) => requires_redirect(spec) || has_obstacle(),
+        Some(MeshCapture::Transparent) => spec.mesh.is_none() || lacks_rules || has_obstacle(),
+        older @ Some(MeshCapture::Redirect | MeshCapture::Filtered) => {
+            let has_current_image =
+                pod.sidecar().is_some_and(|sidecar| sidecar["image"] == settings.sidecar_image);
+            has_current_image || older != older_capture(spec) || lacks_rules || has_obstacle()
+        }
+    }
 }
 
-/// Returns `true` if an injected pod has no inbound filter although its policy requires one, for example
-/// because its manifest is older than Strict mode.
-pub(super) fn lacks_required_filter(pod: &PodView<'_>, spec: &SidecarPolicySpec) -> bool {
-    let has_filter =
-        pod.sidecar_env(MESH_ENV_VAR).is_some_and(|(_, value)| value == MeshCapture::Filtered.as_str())
-            && pod.init_containers().iter().any(is_redirect_container);
-    desired_capture(spec) == Some(MeshCapture::Filtered) && !has_filter
+fn injected_capture(pod: &PodView<'_>) -> Option<MeshCapture> {
+    pod.sidecar_env(MESH_ENV_VAR)?.1.parse().ok()
+}
+
+/// Returns the named TCP ports of the user's containers, as `NAME=NUMBER`.
+fn port_names(pod: &PodView<'_>) -> Vec<String> {
+    let mut entries = Vec::new();
+    for (_, container) in pod.user_containers() {
+        let names = container["ports"].as_array().into_iter().flatten().map(name);
+        for name in names.filter(|name| !name.is_empty()) {
+            entries.extend(named_tcp_port(container, name).map(|port| format!("{name}={port}")));
+        }
+    }
+    entries
 }
 
 /// Returns the reason, if any, why the pod cannot be meshed, with the remedy.

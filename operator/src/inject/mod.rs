@@ -22,6 +22,7 @@ pub(crate) mod limit_range;
 pub(crate) mod mesh;
 pub(crate) mod mesh_drift;
 mod mesh_plan;
+pub(crate) mod networks;
 pub(crate) mod openshift;
 mod overrides;
 mod patch;
@@ -58,6 +59,7 @@ pub(crate) use error::InjectError;
 use kube::ResourceExt;
 use limit_range::LimitRange;
 use mesh_plan::MeshPlan;
+pub(crate) use networks::ClusterNetworks;
 use openshift::IdRanges;
 pub(crate) use patch::PatchOperation;
 use placement::SidecarPlacement;
@@ -312,7 +314,7 @@ fn inject_opted_in_pod(
             return Err(InjectError::IncompleteInjection);
         }
         let policy = find_recorded_policy(policies, namespace, recorded)?;
-        if mesh_plan::has_new_obstacle(pod) || mesh_plan::lacks_required_filter(pod, &policy.spec) {
+        if mesh_plan::needs_new_injection(pod, &policy.spec, settings) {
             // Start again, because a patch cannot change how the pod is meshed.
             let stripped = uninject::without_sidecar(request.pod);
             let again = InjectRequest { pod: &stripped, ..*request };
@@ -342,8 +344,9 @@ fn inject_opted_in_pod(
                 policy.name_any()
             ));
         }
-        let traffic =
-            plan_traffic(&policy, template.placement, MeshPlan::for_injected_pod(request, &policy.spec));
+        let mesh = MeshPlan::for_injected_pod(request, &policy, template.user)?;
+        let traffic = plan_traffic(&policy, template.placement, mesh);
+        warnings.extend(traffic.exemption_warning(pod, &template));
         let decision =
             build_reinjection(pod, container, &policy, &annotations, &template, &traffic, warnings);
         return Ok(requirements::record(decision, pod, &unmet));
@@ -357,7 +360,10 @@ fn inject_opted_in_pod(
     credentials::check_volume_name(pod, &policy)?;
     let profile = PodProfile::from_pod(pod, platform);
     let image = rollout::image_for_pod(&policy, settings, uid);
-    let template = SidecarTemplate::new(&policy, &annotations, &profile, platform, image, settings)?;
+    let mut template = SidecarTemplate::new(&policy, &annotations, &profile, platform, image, settings)?;
+    if image != settings.sidecar_image && request.services.needs_older_capture(namespace, image) {
+        template = template.with_older_capture(&policy);
+    }
     validate::check_template_bounds(&policy, &template, settings)?;
     platform.limit_range.check(&template.container)?;
     let mut warnings = conflict::check_ports(pod, &policy, template.placement)?;
@@ -380,10 +386,18 @@ fn inject_opted_in_pod(
     if template.serves_aws_credentials {
         warnings.extend(credentials::credential_warnings(pod, &policy));
     }
-    let mesh = MeshPlan::for_new_pod(request, &policy, template.placement, settings)?;
+    let mesh = MeshPlan::for_new_pod(
+        request,
+        &policy,
+        template.placement,
+        template.mesh_capture,
+        template.user,
+        settings,
+    )?;
     warnings.extend(mesh.warning());
     let traffic = plan_traffic(&policy, template.placement, mesh);
     warnings.extend(traffic.captured.warnings.iter().cloned());
+    warnings.extend(traffic.exemption_warning(pod, &template));
     let decision = build_full_injection(pod, &policy, template, &profile, &traffic, warnings)?;
     Ok(requirements::record(decision, pod, &unmet))
 }
@@ -392,6 +406,16 @@ fn inject_opted_in_pod(
 struct TrafficPlan {
     captured: HostCapturePlan,
     mesh: MeshPlan,
+}
+
+impl TrafficPlan {
+    fn exemption_warning(&self, pod: &PodView<'_>, template: &SidecarTemplate) -> Option<String> {
+        let container =
+            self.captured.has_redirect_rules().then(|| template.user.exempt_containers(pod))?.pop()?;
+        Some(format!(
+            "container {container} has the sidecar's group, so its calls bypass the sidecar: change runAsGroup"
+        ))
+    }
 }
 
 fn select_policy(

@@ -12,6 +12,9 @@ use crds::{
     units::Duration,
 };
 use k8s_openapi::{api::core::v1, apimachinery::pkg::util::intstr::IntOrString};
+use kube::ResourceExt;
+
+use super::networks::ClusterNetworks;
 
 /// Values of `appProtocol` that mean HTTP/2. Kubernetes defines the first one; the others are in common use.
 const HTTP2_APP_PROTOCOLS: [&str; 4] = ["kubernetes.io/h2c", "h2c", "http2", "grpc"];
@@ -30,6 +33,10 @@ pub struct ServiceInfo {
     pub has_ipv6: bool,
     /// The cluster IPs. Empty for a headless Service.
     pub cluster_ips: Vec<IpAddr>,
+    /// The external IPs, and the load balancer's IPs that kube-proxy handles itself.
+    pub external_ips: Vec<IpAddr>,
+    /// Whether something other than kube-proxy may serve it, with endpoints that its EndpointSlices lack.
+    pub has_other_proxy: bool,
     /// Whether `internalTrafficPolicy` is `Local`.
     pub has_local_traffic_policy: bool,
     /// The timeout of `sessionAffinity: ClientIP`. `None` if affinity is off, or if the Service is headless
@@ -53,6 +60,7 @@ pub struct ServicePortInfo {
     pub target_port: Option<u16>,
     /// The `targetPort`, if it is the name of a container port.
     pub target_port_name: Option<String>,
+    pub node_port: Option<u16>,
     /// Whether its `appProtocol` declares HTTP/2.
     pub declares_http2: bool,
     /// How the mesh treats the port, according to its `appProtocol`.
@@ -61,7 +69,13 @@ pub struct ServicePortInfo {
 
 impl ServiceInfo {
     pub fn parse(service: v1::Service) -> Option<Self> {
+        let has_other_proxy = service.labels().contains_key("service.kubernetes.io/service-proxy-name")
+            || service.annotations().get("service.cilium.io/global").is_some_and(|value| value == "true");
         let spec = service.spec.unwrap_or_default();
+        let ingress = service.status.and_then(|status| status.load_balancer?.ingress).into_iter().flatten();
+        let balancer_ips =
+            ingress.filter(|entry| entry.ip_mode.as_deref() != Some("Proxy")).filter_map(|entry| entry.ip);
+        let external_ips = spec.external_ips.into_iter().flatten().chain(balancer_ips);
         let external = spec.type_.as_deref() == Some("ExternalName");
         let families = spec.ip_families.unwrap_or_default();
         let addresses = spec.cluster_ips.unwrap_or_default();
@@ -75,6 +89,8 @@ impl ServiceInfo {
             is_ipv6_primary: families.first().is_some_and(|family| family == "IPv6"),
             has_ipv6: families.iter().any(|family| family == "IPv6"),
             cluster_ips: addresses.iter().filter_map(|address| address.parse().ok()).collect(),
+            external_ips: external_ips.filter_map(|address| address.parse().ok()).collect(),
+            has_other_proxy,
             has_local_traffic_policy: spec.internal_traffic_policy.as_deref() == Some("Local"),
             headless,
             selector: spec.selector.unwrap_or_default(),
@@ -116,6 +132,7 @@ impl ServicePortInfo {
             transport,
             target_port: target,
             target_port_name,
+            node_port: port.node_port.and_then(|number| u16::try_from(number).ok()),
             declares_http2: http2,
             mesh_protocol,
         })
@@ -197,6 +214,16 @@ pub trait ServiceInfoSource: Sync {
 
     /// Returns all Services in a namespace, with their names.
     fn list_in_namespace(&self, namespace: &str) -> Vec<(String, Arc<ServiceInfo>)>;
+
+    /// Returns `true` if the namespace's pods show that this sidecar image predates transparent capture.
+    fn needs_older_capture(&self, _namespace: &str, _image: &str) -> bool {
+        false
+    }
+
+    /// Returns the networks that a meshed pod redirects to its sidecar.
+    fn networks(&self) -> Arc<ClusterNetworks> {
+        Arc::default()
+    }
 
     /// Returns `true` if containers in the namespace may have `NET_ADMIN`, which redirect mode needs.
     fn allows_net_admin(&self, _: &str) -> bool {

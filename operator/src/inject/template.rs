@@ -62,7 +62,7 @@ pub(super) struct SidecarTemplate {
     pull_policy: ImagePullPolicy,
     /// Names of the Secrets for pulling the image.
     pub(super) pull_secrets: Vec<String>,
-    user: SidecarUser,
+    pub(super) user: SidecarUser,
     /// Volume definitions, each with its name.
     pub(super) volumes: Vec<(&'static str, Value)>,
     /// Mount path of the configuration files in user containers, if the policy has files.
@@ -75,7 +75,7 @@ pub(super) struct SidecarTemplate {
     /// All hostnames that the policy routes through the sidecar, including any that a given pod skips.
     captured_hostnames: Vec<String>,
     /// The capture that the policy's mesh requests, even if a given pod cannot have it.
-    mesh_capture: Option<MeshCapture>,
+    pub(super) mesh_capture: Option<MeshCapture>,
     /// The added policy that provides the store. A pod needs a label to join its group.
     added_kv_group: Option<String>,
 }
@@ -104,7 +104,7 @@ pub fn template_hash_for_policy(
 ///
 /// Besides the hash for new pods, these include the hashes of equivalent older templates: without the
 /// `postStart` hook, without the identity token if the policy needs no identity, and with the default image's
-/// former name.
+/// former name. Any image but the default one may also have an older capture.
 pub(crate) fn acceptable_template_hashes(
     policy: &SidecarPolicy,
     annotations: &BTreeMap<String, String>,
@@ -120,6 +120,9 @@ pub(crate) fn acceptable_template_hashes(
     for image in images {
         let template = SidecarTemplate::new(policy, annotations, &profile, platform, image, settings)?;
         hashes.push(template.hash()?);
+        if image != settings.sidecar_image && template.mesh_capture == Some(MeshCapture::Transparent) {
+            hashes.push(template.clone().with_older_capture(policy).hash()?);
+        }
         let template = template.without_post_start_hook();
         if template.placement == SidecarPlacement::Container {
             hashes.push(template.hash()?);
@@ -312,6 +315,14 @@ impl SidecarTemplate {
             && let Some(container) = self.container.as_object_mut()
         {
             container.remove("lifecycle");
+        }
+        self
+    }
+
+    /// Adapts the template to an image that predates transparent capture.
+    pub(super) fn with_older_capture(mut self, policy: &SidecarPolicy) -> Self {
+        if self.mesh_capture == Some(MeshCapture::Transparent) {
+            self.mesh_capture = mesh::older_capture(&policy.spec);
         }
         self
     }

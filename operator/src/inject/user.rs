@@ -4,8 +4,12 @@ use crds::{
     names::REDIRECT_EXEMPT_GID,
     policy::{FileSpec, SidecarPolicy},
 };
+use serde_json::Value;
 
-use super::openshift::IdRanges;
+use super::{
+    openshift::IdRanges,
+    pod::{PodView, name},
+};
 
 /// Default UID and GID of the sidecar, matching the image.
 const DEFAULT_ID: u32 = 65532;
@@ -20,6 +24,17 @@ pub(super) struct SidecarUser {
 }
 
 impl SidecarUser {
+    /// Returns the names of the user's containers that redirect rules would mistake for the sidecar.
+    pub(super) fn exempt_containers(self, pod: &PodView<'_>) -> Vec<String> {
+        let group_of = |container: &Value| container["securityContext"]["runAsGroup"].as_u64();
+        let exempt = pod.sidecar().and_then(group_of).unwrap_or(self.redirect_exempt_gid.into());
+        let inherited = pod.spec.and_then(|spec| spec.get("securityContext")?["runAsGroup"].as_u64());
+        pod.user_containers()
+            .filter(|(_, container)| group_of(container).or(inherited) == Some(exempt))
+            .map(|(_, container)| name(container).to_owned())
+            .collect()
+    }
+
     /// Chooses the IDs, from the namespace's `ranges` if it has any. The policy's `runAsUser` takes
     /// precedence.
     pub(super) fn new(policy: &SidecarPolicy, ranges: Option<IdRanges>) -> Self {

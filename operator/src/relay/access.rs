@@ -3,10 +3,12 @@
 
 use crds::names;
 use rustls::pki_types::CertificateDer;
-use x509_parser::{parse_x509_certificate, prelude::GeneralName};
 
 use super::mirror::{RelayCache, RelayedKind, WatchTarget};
-use crate::index::{Index, ObjectKey};
+use crate::{
+    identity::PresentedIdentity,
+    index::{Index, ObjectKey},
+};
 
 /// A sidecar, identified by a client certificate that the TLS handshake has verified against the identity
 /// CAs.
@@ -21,19 +23,11 @@ pub(super) struct RelayClient {
 impl RelayClient {
     /// Returns `None` if this is not a sidecar's identity certificate.
     pub(super) fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let (_, certificate) = parse_x509_certificate(certificate).ok()?;
-        let names = certificate.subject_alternative_name().ok()??.value.general_names.iter();
-        let uri = names.clone().find_map(|name| match name {
-            GeneralName::URI(uri) => Some(*uri),
-            _ => None,
-        })?;
-        let namespace = uri.split("/ns/").nth(1)?.split('/').next()?;
-        let policy = names.into_iter().find_map(|name| match name {
-            GeneralName::DNSName(name) => names::policy_name_from_dns_san(namespace, name),
-            _ => None,
-        })?;
-        let expires_at = certificate.validity().not_after.timestamp();
-        Some(Self { policy: ObjectKey::new(namespace, policy), expires_at })
+        let PresentedIdentity { policy, expires_at } = PresentedIdentity::from_certificate(certificate)?;
+        Some(Self {
+            policy: ObjectKey::new(policy.namespace, names::first_policy_name(&policy.name)),
+            expires_at,
+        })
     }
 
     /// Returns `true` if the sidecar may read the requested objects, because a configuration that it may be

@@ -81,7 +81,7 @@ impl PolicyResolver<'_> {
         Mesh { access: mesh.spec.access.clone(), services: members.into_iter().map(to_entry).collect() }
     }
 
-    fn resolve_mesh_port(
+    pub(super) fn resolve_mesh_port(
         &mut self,
         key: &ObjectKey,
         service: &ServiceInfo,

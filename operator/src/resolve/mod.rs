@@ -7,6 +7,7 @@ pub(crate) mod deleted;
 mod files;
 pub(crate) mod ineffective;
 pub(crate) mod last_applied;
+pub(crate) mod looked_up;
 pub(crate) mod mesh;
 pub(crate) mod routes;
 pub(crate) mod service;

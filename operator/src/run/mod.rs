@@ -9,6 +9,8 @@
 //! serving.
 
 mod clients;
+#[cfg(target_os = "linux")]
+mod descriptors;
 mod readiness;
 mod signals;
 
@@ -45,6 +47,7 @@ use crate::{
     identity::{self, IdentityLifetimes, IdentitySigner, InvalidLifetimesError},
     index::{self, Index, KubePolicySource, ObjectKey},
     inject::{InjectSettings, captured::names::parse_cluster_domain},
+    lookup::{self, LookupHub, LookupSettings},
     relay::{self, RelayCache},
     server::{self, ServeError, ServerLimits},
     status_page::{CertificateExpiry, StatusPage, service_graph::ServiceGraph},
@@ -104,6 +107,8 @@ pub async fn run(args: RunArgs) -> Result<(), RunError> {
     // Install the rustls crypto provider explicitly. Otherwise the first dependency to use rustls would
     // choose it.
     let _ = rustls::crypto::ring::default_provider().install_default();
+    #[cfg(target_os = "linux")]
+    descriptors::raise_limit();
     let shutdown = CancellationToken::new();
     let shutdown_signal = signals::listen_for_shutdown().map_err(RunError::Signals)?;
     let sockets = OperatorSockets {
@@ -168,7 +173,7 @@ impl Operator {
         let (leading_tx, leading) = watch::channel(false);
         let mut builder = OperatorBuilder::new(args, clients.non_retrying, leading, &mut registry)?;
         let mut webhook = builder.build_webhook_router(clients.retrying, &mut registry);
-        let issuer = builder.build_identity_router(&mut registry);
+        let issuer = builder.build_identity_router(&mut registry).merge(builder.start_lookups(&mut registry));
         let (admin, authenticated_metrics) = builder.build_admin_routers(registry);
         if let Some(metrics) = authenticated_metrics {
             webhook = webhook.merge(metrics);
@@ -272,6 +277,7 @@ impl OperatorBuilder {
         readiness.set(SHUTDOWN_READINESS_CHECK, true);
         let process = telemetry::ProcessMetrics::register(registry);
         let index = Arc::new(Index::with_excluded_namespaces(settings.never_injected_namespaces()));
+        index.configure_networks(&args.cluster_networks);
         controller::metrics::register(registry, &index, &process.leader_gauge);
         telemetry::register_watch_metrics(registry, &index.api_health);
         let serving_cert = Arc::new(ServingCert::new()?);
@@ -308,6 +314,17 @@ impl OperatorBuilder {
             signer: Arc::clone(&self.signer),
             metrics: identity::IssuerMetrics::register(registry, &self.signer),
         })
+    }
+
+    /// Spawns the task that pushes changes to meshed sidecars, and returns the router of their lookups.
+    fn start_lookups(&mut self, registry: &mut Registry) -> Router {
+        let args = &self.args;
+        let services =
+            [&args.identity_service, &args.webhook_service].map(|name| ObjectKey::new(&args.namespace, name));
+        let settings = LookupSettings::new(&self.settings.cluster_domain, services);
+        let hub = Arc::new(LookupHub::new(Arc::clone(&self.index), settings, registry));
+        self.background_tasks.spawn("the lookup task", Arc::clone(&hub).run());
+        lookup::router(hub)
     }
 
     /// Returns the router of the admin port. If metrics require authentication, it also returns a router for

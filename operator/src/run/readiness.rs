@@ -1,20 +1,23 @@
 //! Tasks that track certificates, watch caches and leadership, and update the readiness checks and the leader
 //! metric.
 
-use std::{future::pending, sync::Arc};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use kube::Client;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
 use super::{
     CA_BUNDLE_READINESS_CHECK, CACHES_READINESS_CHECK, CERTIFICATE_READINESS_CHECK, SupervisedTasks,
 };
 use crate::{
     certificates::{ServingCert, WebhookCertWatcher, WebhookObjectNames},
-    index::Index,
+    index::{AddressBook, Index},
     telemetry::Readiness,
 };
+
+/// How long readiness waits for the addresses of a mesh. Admission does not need them.
+const ADDRESS_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn spawn_certificate_watches(
     tasks: &mut SupervisedTasks,
@@ -56,6 +59,10 @@ pub(super) async fn track_readiness(readiness: Readiness, index: Arc<Index>, ser
     };
     let caches = async {
         index.wait_until_admission_ready().await;
+        if index.addresses.is_active() {
+            // A rolling update would otherwise stop the last replica that can answer lookups.
+            let _ = timeout(ADDRESS_SYNC_TIMEOUT, index.addresses.wait_until(AddressBook::is_synced)).await;
+        }
         // Stay ready from here on, because the webhook can answer from its caches. An API server outage affects
         // all replicas, and their Service would have no endpoints until well after it ends.
         readiness.set(CACHES_READINESS_CHECK, true);
@@ -76,8 +83,6 @@ pub(super) async fn track_leader_gauge(gauge: Gauge, mut leading: watch::Receive
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::index;
 

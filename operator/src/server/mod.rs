@@ -11,7 +11,7 @@ use std::{
     future::pending,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    pin::pin,
+    pin::Pin,
     sync::Arc,
     time::Duration,
 };
@@ -23,6 +23,7 @@ use axum::{
     extract::ConnectInfo,
     middleware::{self, Next},
 };
+use futures::TryFutureExt;
 use hyper::{
     Request, Version,
     body::Incoming,
@@ -51,7 +52,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 use tracing::{debug, warn};
 
-use peers::PerIpLimiter;
+use peers::{ConnectionSlot, PerIpLimiter};
 
 const ALPN_H2: &[u8] = b"h2";
 
@@ -128,6 +129,9 @@ pub struct ServerLimits {
     pub max_connection_age: Duration,
     /// How long in-flight requests may delay the graceful shutdown of a connection.
     pub drain_timeout: Duration,
+    /// Replaces these limits for an HTTP/2 client once it has presented a certificate. Such connections are
+    /// counted separately, and are closed if there are too many.
+    pub authenticated: Option<&'static ServerLimits>,
 }
 
 /// Request extension that holds the client's TLS certificate.
@@ -143,6 +147,11 @@ impl ConnectionCloser {
     /// Starts a graceful shutdown, which lets in-flight requests finish.
     pub(crate) fn close_gracefully(&self) {
         self.0.cancel();
+    }
+
+    /// Waits until the connection starts to shut down, for any reason.
+    pub(crate) async fn closing(&self) {
+        self.0.cancelled().await;
     }
 }
 
@@ -162,6 +171,7 @@ impl ServerLimits {
         idle_timeout: Duration::from_secs(150),
         max_connection_age: Duration::from_secs(3600),
         drain_timeout: Duration::from_secs(30),
+        authenticated: None,
     };
 
     /// Limits for the identity endpoint, which each sidecar calls about once a day. All sidecars on a node
@@ -176,6 +186,16 @@ impl ServerLimits {
         idle_timeout: Duration::from_secs(10),
         max_connection_age: Duration::from_secs(60),
         drain_timeout: Duration::from_secs(30),
+        authenticated: Some(&Self::LOOKUP),
+    };
+
+    /// Limits for address lookups, which share the identity endpoint's port. Each meshed sidecar holds one
+    /// connection with one stream.
+    const LOOKUP: Self = Self {
+        max_concurrent_streams: 2,
+        max_connection_age: Duration::from_secs(24 * 3600),
+        drain_timeout: Duration::from_secs(5),
+        ..Self::RELAY
     };
 
     /// Limits for the relay. Each sidecar holds one connection, which carries one watch for its configuration
@@ -189,6 +209,7 @@ impl ServerLimits {
         idle_timeout: Duration::from_secs(60),
         max_connection_age: Duration::from_secs(4 * 3600),
         drain_timeout: Duration::from_secs(660),
+        authenticated: None,
     };
 }
 
@@ -221,6 +242,7 @@ pub async fn serve(
     listener.local_addr().map_err(ServeError::Listener)?;
     let permits = Arc::new(Semaphore::new(limits.max_connections));
     let peers = PerIpLimiter::new(limits.max_connections_per_ip);
+    let authenticated = limits.authenticated.map(|limits| Arc::new(AuthenticatedPool::new(limits)));
     let mut connections = JoinSet::new();
     while let Some((stream, address, permit)) =
         shutdown.run_until_cancelled(accept(&listener, &permits)).await
@@ -233,13 +255,25 @@ pub async fn serve(
         let acceptor = TlsAcceptor::from(tls.load_full());
         let router = router.clone();
         let shutdown = shutdown.clone();
+        let authenticated = authenticated.clone();
         connections.spawn(async move {
-            let _guards = (permit, slot);
-            let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else {
+            let mut _guards = (permit, slot);
+            let mut limits = &limits;
+            // The handshake and the stream are large. Boxing keeps copies of them out of this long-lived task.
+            let handshake = Box::pin(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream).map_ok(Box::new)));
+            let Ok(Ok(stream)) = handshake.await else {
                 debug!("TLS handshake failed or timed out");
                 return;
             };
-            serve_tls_connection(stream, address, router, &limits, shutdown).await;
+            if let Some(pool) = authenticated.filter(|_| is_authenticated_http2(&stream)) {
+                let Some((permit, slot)) = pool.try_acquire(address) else {
+                    debug!(%address, "rejected connection: too many sidecars are connected");
+                    return;
+                };
+                _guards = (Some(permit), slot);
+                limits = pool.limits;
+            }
+            serve_tls_connection(stream, address, router, limits, shutdown).await;
         });
     }
     drop(listener);
@@ -254,10 +288,33 @@ pub async fn serve(
     Ok(())
 }
 
+/// Counts the connections to which [`ServerLimits::authenticated`] applies.
+struct AuthenticatedPool {
+    limits: &'static ServerLimits,
+    permits: Arc<Semaphore>,
+    peers: PerIpLimiter,
+}
+
+impl AuthenticatedPool {
+    fn new(limits: &'static ServerLimits) -> Self {
+        let permits = Arc::new(Semaphore::new(limits.max_connections));
+        Self { limits, permits, peers: PerIpLimiter::new(limits.max_connections_per_ip) }
+    }
+
+    fn try_acquire(&self, address: IpAddr) -> Option<(OwnedSemaphorePermit, ConnectionSlot)> {
+        Some((Arc::clone(&self.permits).try_acquire_owned().ok()?, self.peers.try_acquire(address)?))
+    }
+}
+
+fn is_authenticated_http2(stream: &TlsStream<TcpStream>) -> bool {
+    let session = stream.get_ref().1;
+    session.alpn_protocol() == Some(ALPN_H2) && session.peer_certificates().is_some()
+}
+
 /// Serves one connection using the protocol negotiated by ALPN, and adds the peer address to each request as
 /// an extension.
 async fn serve_tls_connection(
-    stream: TlsStream<TcpStream>,
+    stream: Box<TlsStream<TcpStream>>,
     address: IpAddr,
     router: Router,
     limits: &ServerLimits,
@@ -278,20 +335,22 @@ async fn serve_tls_connection(
         if let Some(peer) = &peer {
             request.extensions_mut().insert(peer.clone());
         }
-        call_router(router.clone(), request)
+        Box::pin(call_router(router.clone(), request))
     });
     let stream = TokioIo::new(stream);
     let serving = async {
         if is_h2 {
             let end = async {
-                drop(timeout(limits.max_connection_age, wait_until_either_canceled(&shutdown, &end.0)).await)
+                drop(timeout(limits.max_connection_age, wait_until_either_canceled(&shutdown, &end.0)).await);
+                end.close_gracefully();
             };
-            drive_connection(http2_builder(limits).serve_connection(stream, service), end, limits).await
+            drive_connection(Box::pin(http2_builder(limits).serve_connection(stream, service)), end, limits)
+                .await
         } else {
             // HTTP/1.1 connections are not closed at a maximum age, because a new request could race with the
             // close. They are closed by the idle timeout instead.
             drive_connection(
-                http1_builder(limits).serve_connection(stream, service),
+                Box::pin(http1_builder(limits).serve_connection(stream, service)),
                 shutdown.cancelled(),
                 limits,
             )
@@ -321,11 +380,10 @@ async fn wait_until_either_canceled(one: &CancellationToken, other: &Cancellatio
 /// Drives a connection to completion. Once `shutdown` completes, in-flight requests get `drain_timeout` to
 /// finish.
 async fn drive_connection<C: GracefulConnection>(
-    connection: C,
+    mut connection: Pin<Box<C>>,
     shutdown: impl Future<Output = ()>,
     limits: &ServerLimits,
 ) -> Result<(), C::Error> {
-    let mut connection = pin!(connection);
     tokio::select! {
         result = connection.as_mut() => return result,
         () = shutdown => connection.as_mut().graceful_shutdown(),

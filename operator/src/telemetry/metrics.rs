@@ -10,7 +10,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::{api_health::ApiServerHealth, certificates, controller, identity, webhook};
+use crate::{api_health::ApiServerHealth, certificates, controller, identity, lookup, webhook};
 
 const REFERENCE_INTRO: &str = "Served at `/metrics` on port 8080 of each replica, and through the Service `sidecar-operator-metrics`. `process_*` metrics are not
 exported, because the kubelet's container metrics cover them.";
@@ -70,11 +70,12 @@ pub fn metrics_reference() -> String {
 }
 
 /// Returns all operator metrics, grouped into the sections of the generated metrics documentation.
-pub fn metric_groups() -> [MetricGroup; 4] {
+pub fn metric_groups() -> [MetricGroup; 5] {
     [
         MetricGroup { title: "Webhook", metrics: webhook::DESCRIPTORS.to_vec() },
         MetricGroup { title: "Policies", metrics: controller::metrics::DESCRIPTORS.to_vec() },
         MetricGroup { title: "Identity", metrics: identity::DESCRIPTORS.to_vec() },
+        MetricGroup { title: "Address lookups", metrics: lookup::DESCRIPTORS.to_vec() },
         MetricGroup {
             title: "Replica",
             metrics: vec![&certificates::SERVING_CERT_EXPIRY, &LEADING, &WATCH_FAILING, &BUILD_INFO],

@@ -10,7 +10,10 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::PolicySource;
-use crate::inject::services::{ServiceInfo, ServiceInfoSource};
+use crate::inject::{
+    ClusterNetworks,
+    services::{ServiceInfo, ServiceInfoSource},
+};
 
 /// Timeout for all Service lookups of one admission.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,6 +78,14 @@ impl ServiceInfoSource for MissTrackingServices<'_> {
 
     fn endpoint_ports(&self, owner: &str, name: &str) -> Vec<(String, u16)> {
         self.cache.endpoint_ports(owner, name)
+    }
+
+    fn needs_older_capture(&self, namespace: &str, image: &str) -> bool {
+        self.cache.needs_older_capture(namespace, image)
+    }
+
+    fn networks(&self) -> Arc<ClusterNetworks> {
+        self.cache.networks()
     }
 
     fn allows_net_admin(&self, namespace: &str) -> bool {

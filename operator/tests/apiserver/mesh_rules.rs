@@ -7,9 +7,12 @@ use crds::{
     config::{Mesh, SidecarConfig},
     names,
     policy::{ClusterSidecarPolicy, SidecarPolicy},
-    settings::MeshMode,
+    settings::{MeshCall, MeshDecision, MeshMode},
 };
-use k8s_openapi::api::{core::v1::ConfigMap, rbac::v1::RoleBinding};
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Node},
+    rbac::v1::RoleBinding,
+};
 use kube::{Api, Client};
 use operator::{
     controller::{self, PlanContext, Reconciler},
@@ -84,6 +87,23 @@ impl<'a> Fixture<'a> {
         Ok(wait_for_condition(&self.client, &self.ns, policy, condition, expected).await?.message)
     }
 
+    /// Waits until versions 5 and 6 of the policy `mesh` have these meshes. Null stands for a missing version.
+    async fn wait_for_versions(&self, expected: [&Value; 2]) -> Result<()> {
+        let api = Api::<ConfigMap>::namespaced(self.client.clone(), &self.ns);
+        eventually(WAIT_TIMEOUT, "both versions are written", async || {
+            let data = api.get("sidecar-mesh").await?.data.unwrap_or_default();
+            for (version, expected) in (5..).zip(expected) {
+                let text = data.get(&names::config_key(version)).map_or("{}", String::as_str);
+                ensure!(
+                    serde_yaml::from_str::<Value>(text)?["mesh"] == *expected,
+                    "version {version}: {text}"
+                );
+            }
+            Ok(Some(()))
+        })
+        .await
+    }
+
     /// Waits until the mesh is Strict and, of `web`, `ops` and `job`, admits only `expected` to `db`. Returns
     /// the configuration.
     async fn wait_for_callers(&self, policy: &str, expected: &[&str]) -> Result<String> {
@@ -94,8 +114,16 @@ impl<'a> Fixture<'a> {
             let Mesh { access, .. } =
                 serde_json::from_value(serde_yaml::from_str::<Value>(&text)?["mesh"].take())?;
             let mut admitted = vec!["web", "ops", "job"];
-            admitted
-                .retain(|caller| access.mode != MeshMode::Strict || access.allows("shop", caller, "db", 80));
+            admitted.retain(|caller| {
+                let call = MeshCall {
+                    caller: Some(("shop", caller)),
+                    source: Some([10, 0, 0, 1].into()),
+                    callee: (&self.ns, "db"),
+                    port: 80,
+                    port_names: &[],
+                };
+                access.mode != MeshMode::Strict || access.decide(&call) == MeshDecision::Allow
+            });
             ensure!(admitted == expected, "it admits {admitted:?}");
             Ok(Some(text))
         })
@@ -259,7 +287,7 @@ async fn restarted_and_downgraded_operator_revokes() -> Result<()> {
         &json!([{"op": "add", "path": path, "value": "newer"}]),
     )?;
     let newer = text.replace("drainTimeout: 30s", "drainTimeout: newer");
-    fixture.edit_config_map(json!({"data": {"sidecar.v5.yaml": newer, "sidecar.v6.yaml": newer}}))?;
+    fixture.edit_config_map(json!({"data": {"sidecar.v5.yaml": newer, "sidecar.v7.yaml": newer}}))?;
     for (policy, caller) in [("team", "job"), ("mesh", "web")] {
         eventually(WAIT_TIMEOUT, "the new schema is served", async || {
             fixture.edit(policy, json!({"injection": {"logLevel": "newer"}})).map(Some)
@@ -342,4 +370,75 @@ async fn added_store_and_files_outlive_either_policy() -> Result<()> {
         assert!(config.files.is_some(), "{deleted}");
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn version_6_is_written_only_while_needed() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let strict = |from: &[&str]| json!({"mode": "Strict", "allow": [{"to": ["*"], "from": from}]});
+    let deny = json!({"mesh": {"default": "Deny", "allow": null}});
+    let denied = [&strict(&[]), &json!({"mode": "Strict", "default": "Deny"})];
+    fixture.edit("mesh", deny.clone())?;
+    fixture.wait_for_versions(denied).await?;
+    fixture.edit("mesh", json!({"mesh": {"default": "Allow", "allow": [{"to": ["*"], "from": ["./*"]}]}}))?;
+    fixture.wait_for_versions([&strict(&[&format!("{}/*", fixture.ns)]), &Value::Null]).await?;
+    fixture.add_invalid_template("mesh").await?;
+    fixture.edit("mesh", deny)?;
+    fixture.wait_for_versions(denied).await
+}
+
+#[tokio::test]
+async fn default_deny_survives_team_networks_and_deletion() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    fixture.edit("mesh", json!({"mesh": {"default": "Deny", "allow": null}}))?;
+    let rule = json!({"to": ["db"], "from": ["shop/ops"], "networks": ["0.0.0.0/0"]});
+    fixture.edit("team", json!({"mesh": {"allow": [rule]}}))?;
+    fixture.wait_for_callers(COMBINED, &["ops"]).await?;
+    delete::<SidecarPolicy>(&fixture.client, &fixture.ns, "mesh").await?;
+    fixture.edit("team", json!({"mesh": {"allow": null}}))?;
+    fixture.wait_for_callers(COMBINED, &[]).await.map(drop)
+}
+
+#[tokio::test]
+async fn removed_strict_mesh_keeps_transparent_pods_closed() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let Fixture { client, ns, .. } = &fixture;
+    let annotations = [
+        ("sidecar.io/injected-policy", "mesh"),
+        ("sidecar.io/service-account", "db"),
+        ("sidecar.io/mesh", r#"{"capture":"Transparent"}"#),
+    ];
+    create_pod(client, ns, "redirected", "mesh", &annotations).await?;
+    wait_for_object::<RoleBinding>(client, ns, "sidecar-mesh", "the pod is known", |_| true).await?;
+    fixture.edit("mesh", json!({"mesh": null, "kv": {}}))?;
+    eventually(WAIT_TIMEOUT, "the edit is applied", async || {
+        Ok(fixture.wait_for_callers("mesh", &["web"]).await?.contains("kv:").then_some(()))
+    })
+    .await?;
+    fixture.edit("mesh", json!({"mesh": {}}))?;
+    fixture.wait_for_callers("mesh", &["web", "ops", "job"]).await.map(drop)
+}
+
+#[tokio::test]
+async fn networks_follow_service_ranges_and_nodes() -> Result<()> {
+    let server = tokio::task::spawn_blocking(ApiServer::start).await??;
+    let client = server.client().await?;
+    let index = Arc::new(Index::default());
+    let _watches: JoinSet<()> = index_watches(&client, &index).into_iter().collect();
+    let node = serde_json::from_value(json!({
+        "metadata": {"name": "a"}, "spec": {"podCIDRs": ["2001:db8:1:1::/64"]},
+        "status": {"addresses": [
+            {"type": "InternalIP", "address": "192.0.2.2"}, {"type": "ExternalIP", "address": "203.0.113.2"},
+        ]},
+    }))?;
+    Api::<Node>::all(client).create(&Default::default(), &node).await?;
+    eventually(WAIT_TIMEOUT, "the networks are known", async || {
+        let networks = index.cluster_networks();
+        ensure!(json!(networks.services) == json!(["10.96.0.0/16"]), "{networks:?}");
+        for (address, expected) in [("2001:db8:1:2::1", true), ("192.0.2.3", true), ("203.0.113.2", false)] {
+            ensure!(networks.contains(address.parse()?) == expected, "{address}: {networks:?}");
+        }
+        Ok(Some(()))
+    })
+    .await
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use crds::{
-    config::Mesh,
+    config::{Mesh, MeshAccess},
     names,
     policy::{SidecarPolicy, SidecarPolicySpec},
 };
@@ -26,6 +26,9 @@ use crate::{
 
 /// The first configuration version that has a mesh.
 const FIRST_MESH_VERSION: u32 = 5;
+
+/// The first configuration version that has `default`, and rules by network, port name and request.
+const FIRST_FULL_RULES_VERSION: u32 = 6;
 
 /// Space beyond [`MAX_CONFIG_BYTES`] that only access rules may use.
 const RESERVED_RULE_BYTES: usize = 64 * 1024;
@@ -120,6 +123,11 @@ pub(in crate::controller) fn plan_mesh_only(
         part = AppliedPart::Revocations;
         versions = replace_mesh(stored, &desired, part)?;
     }
+    if size(&versions) > MAX_CONFIG_BYTES + RESERVED_RULE_BYTES {
+        // There is no room for another version of the whole configuration.
+        desired.access = desired.access.for_version_5(&key.namespace);
+        versions = replace_mesh(stored, &desired, part)?;
+    }
 
     let local_key = ObjectKey::from_object(stored);
     let provenance = ConfigProvenance::from_config_map(stored);
@@ -145,21 +153,30 @@ fn replace_mesh(stored: &ConfigMap, mesh: &Mesh, part: AppliedPart) -> Option<BT
         entries.filter_map(|(key, text)| Some((names::config_version(key)?, text.clone()))).collect();
     let (_, base) = versions.range(..=FIRST_MESH_VERSION).next_back()?;
     versions.insert(FIRST_MESH_VERSION, base.clone());
-    let desired = serde_yaml::to_value(mesh).ok()?;
+    if mesh.access.needs_version_6() {
+        let (_, base) = versions.range(..=FIRST_FULL_RULES_VERSION).next_back()?;
+        versions.insert(FIRST_FULL_RULES_VERSION, base.clone());
+    }
+    let to_value =
+        |access: MeshAccess| serde_yaml::to_value(Mesh { access, services: mesh.services.clone() }).ok();
+    let full = to_value(mesh.access.clone())?;
+    let downgraded = to_value(mesh.access.for_version_5(stored.metadata.namespace.as_deref()?))?;
     let members: HashSet<(&str, &str)> =
         mesh.services.iter().map(|service| (service.namespace.as_str(), service.name.as_str())).collect();
     let is_member = |service: &Value| {
         let name = service["namespace"].as_str().zip(service["name"].as_str());
         name.is_some_and(|name| members.contains(&name))
     };
-    for (_, text) in versions.range_mut(FIRST_MESH_VERSION..) {
+    for (version, text) in versions.range_mut(FIRST_MESH_VERSION..) {
+        let desired = if *version < FIRST_FULL_RULES_VERSION { &downgraded } else { &full };
         let mut config: Mapping = serde_yaml::from_str(text).ok()?;
         let block = config.entry("mesh".into()).or_insert_with(|| Mapping::new().into()).as_mapping_mut()?;
         if let Some(Value::Sequence(services)) = block.get_mut("services") {
             services.retain(is_member);
         }
-        for field in
-            ["mode", "allow", "open"].into_iter().chain((part == AppliedPart::Mesh).then_some("services"))
+        for field in ["mode", "default", "allow", "open"]
+            .into_iter()
+            .chain((part == AppliedPart::Mesh).then_some("services"))
         {
             match desired.get(field) {
                 Some(value) => block.insert(field.into(), value.clone()),

@@ -5,16 +5,18 @@
 
 pub(super) mod fallback;
 mod shadowed;
+mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crds::{
-    config::{BASE_CONFIG_VERSION, Identity, SidecarConfig},
+    config::{Identity, SidecarConfig},
     names,
     policy::{PodCounts, SidecarPolicy},
 };
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
+use self::versions::{MAX_CONFIG_BYTES, serialize_to_fit, truncation_problem};
 use super::{
     conditions::{ConditionStatus, ConditionUpdate, ConditionUpdates, NO_PODS_REASON},
     enforced::report_bypasses,
@@ -44,10 +46,6 @@ use crate::{
     },
     sidecars::DesiredConfig,
 };
-
-/// Limit on the combined size of all configuration versions. A ConfigMap holds 1 MiB, including metadata and
-/// the identity CA bundle.
-const MAX_CONFIG_BYTES: usize = 900 * 1024;
 
 /// Policy names are used as label values, which have this limit.
 const MAX_POLICY_NAME_LEN: usize = 63;
@@ -168,13 +166,14 @@ fn plan_parsed_policy(
         trust_domain: context.identity.trust_domain.clone(),
         relay: context.identity.relay_url.as_ref().and_then(|url| url.parse().ok()),
     });
-    let versions = match serialize_versions(&resolution.config) {
-        Ok(versions) => versions,
+    let (versions, omitted) = match serialize_to_fit(&mut resolution.config, policy.spec.capture) {
+        Ok(serialized) => serialized,
         Err(error) => {
             let message = format!("failed to serialize the configuration: {error}");
             return rejected_plan("Unwritable", message, count(None));
         }
     };
+    resolution.problems.extend(truncation_problem(omitted, &info.key, index));
     let size: usize = versions.values().map(String::len).sum();
     if size > MAX_CONFIG_BYTES {
         return rejected_plan("TooLarge", too_large_message(&resolution.config, size), count(None));
@@ -222,6 +221,7 @@ fn plan_parsed_policy(
             shadowed::shadowed_condition(&info.key, policy, index)
                 .or_else(|| conflicted_condition(&info.key, index))
                 .or_else(|| bypass_condition(&info.key, index))
+                .or_else(|| own_mesh.and_then(|_| mesh::protocol_conflict_condition(&info.key, index)))
         },
         unhealthy: rollout_halted_condition(info.status())
             .or_else(|| unhealthy_condition(sidecars, reports.as_deref())),
@@ -255,7 +255,7 @@ fn too_large_message(config: &SidecarConfig, size: usize) -> String {
         0 => "split the listeners and addresses across several policies".to_owned(),
         count => format!(
             "the mesh has {count} Services. Remove entries from mesh.namespaces, add Services to mesh.exclude, or \
-             split the namespace"
+             set capture: Redirect"
         ),
     };
     format!(
@@ -279,21 +279,6 @@ fn conflicted_condition(policy: &ObjectKey, index: &Index) -> Option<ConditionUp
     let PolicyConflict { setting, reason, remedy, .. } = conflict;
     let message = format!("{setting} is omitted from the pods of policy {main}: {reason}. {remedy}");
     Some(ConditionUpdate::new(ConditionStatus::True, "Conflicted", message))
-}
-
-/// Serializes the configuration once per schema version, keyed by ConfigMap key. Every sidecar can read the
-/// oldest version. A newer version is included only if its content differs.
-fn serialize_versions(config: &SidecarConfig) -> Result<BTreeMap<String, String>, serde_yaml::Error> {
-    let mut versions = BTreeMap::new();
-    let mut last = None;
-    for version in BASE_CONFIG_VERSION..=config.required_version() {
-        let content = config.for_version(version);
-        if last.as_ref() != Some(&content) {
-            versions.insert(names::config_key(version), serde_yaml::to_string(&content)?);
-            last = Some(content);
-        }
-    }
-    Ok(versions)
 }
 
 /// Returns the permissions that sidecars need in their own namespace, apart from endpoints.

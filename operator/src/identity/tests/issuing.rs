@@ -13,7 +13,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::server::{self, ServerLimits};
+use crate::{
+    index::testing,
+    server::{self, ServerLimits},
+};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -119,4 +122,24 @@ async fn group_name_derives_from_policy() {
         groups.retain(|name| name.ends_with("group.sidecar.io"));
         assert_eq!(groups.join(" "), group, "{pod}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn meshed_pod_waits_briefly_for_its_address() {
+    let endpoint = TestIssuer::new();
+    let annotations =
+        [("sidecar.io/injected-policy", "mesh"), ("sidecar.io/mesh", r#"{"capture":"HostsFile"}"#)];
+    testing::add_pod(&endpoint.index, "shop", "meshed", &annotations);
+    let seconds_to_issue = async |token: &str| {
+        let started = tokio::time::Instant::now();
+        assert_eq!(endpoint.post(token, csr(&KeyPair::generate().unwrap())).await.0, StatusCode::OK);
+        started.elapsed().as_secs()
+    };
+    assert_eq!(seconds_to_issue("Bearer web/web/u-1").await, 0, "this pod is not meshed");
+    assert_eq!(seconds_to_issue("Bearer web/meshed/meshed").await, 3);
+    let report_address = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        testing::add_meshed_pod(&endpoint.index, "shop", "meshed", "10.0.0.1");
+    };
+    assert_eq!(tokio::join!(seconds_to_issue("Bearer web/meshed/meshed"), report_address).0, 1);
 }

@@ -80,6 +80,7 @@ const CACHED_PODS: [(&str, &str); 4] =
 /// An issuing endpoint whose index contains [`CACHED_PODS`].
 struct TestIssuer {
     router: Router,
+    index: Arc<Index>,
     signer: Arc<IdentitySigner>,
     cas: CaSet,
     registry: Registry,
@@ -103,8 +104,9 @@ impl TestIssuer {
         let mut registry = Registry::default();
         let metrics = IssuerMetrics::register(&mut registry, &signer);
         let client = Client::new(tower::service_fn(fake_api_server), "default");
-        let router = router(IssuerState { client, index, signer: Arc::clone(&signer), metrics });
-        Self { router, signer, cas, registry }
+        let router =
+            router(IssuerState { client, index: Arc::clone(&index), signer: Arc::clone(&signer), metrics });
+        Self { router, index, signer, cas, registry }
     }
 
     /// Sends a certificate request and returns the response's status, `Retry-After` header and body.

@@ -20,7 +20,7 @@ pub(crate) use self::{
     object::RouteObject,
     rule::{BackendRef, RouteRule},
 };
-use super::cache::ObjectKey;
+use super::{cache::ObjectKey, objects::ServicePortInfo};
 
 /// The operator's `controllerName` in route statuses.
 pub(crate) const CONTROLLER_NAME: &str = "sidecar.io/operator";
@@ -140,16 +140,28 @@ impl RouteInfo {
     }
 
     /// Returns the Services that the route attaches to.
-    pub(super) fn parent_services(&self) -> impl Iterator<Item = ObjectKey> {
+    pub(crate) fn parent_services(&self) -> impl Iterator<Item = ObjectKey> {
         self.parents.iter().filter_map(|parent| parent.service_key(&self.id.key.namespace))
+    }
+
+    /// Returns `true` if a parent reference covers this port of `service`.
+    pub(crate) fn attaches_to(&self, service: &ObjectKey, port: &ServicePortInfo) -> bool {
+        self.parents.iter().any(|parent| {
+            parent.service_key(&self.id.key.namespace).as_ref() == Some(service)
+                && parent.port.is_none_or(|number| number == port.number)
+                && parent.section_name.as_ref().is_none_or(|name| *name == port.name)
+        })
+    }
+
+    /// Returns the Services among the backends and mirror targets.
+    pub(crate) fn backend_services(&self) -> impl Iterator<Item = ObjectKey> {
+        let backends = self.rules.iter().flatten().flat_map(|rule| rule.backends.iter().chain(&rule.mirrors));
+        backends.filter_map(|backend| backend.service_key(&self.id.key.namespace))
     }
 
     /// Returns `true` if any backend or mirror target is a Service that satisfies `predicate`.
     pub(super) fn has_backend(&self, predicate: impl Fn(&ObjectKey) -> bool) -> bool {
-        let backends = self.rules.iter().flatten().flat_map(|rule| rule.backends.iter().chain(&rule.mirrors));
-        backends
-            .filter_map(|backend| backend.service_key(&self.id.key.namespace))
-            .any(|service| predicate(&service))
+        self.backend_services().any(|service| predicate(&service))
     }
 
     /// Returns `true` if the two routes are equal apart from their status.

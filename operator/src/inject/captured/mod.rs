@@ -32,7 +32,7 @@ use serde_json::{Value, json};
 
 pub(super) use self::detect::{host_aliases, injected_alias_matcher, injected_sysctl_path};
 pub(crate) use self::redirect::{RedirectedServices, allows_net_admin, net_admin_denied_message};
-pub(super) use self::redirect::{choose_installer, filter_open_ports, redirect_fallback_warning};
+pub(super) use self::redirect::{choose_installer, redirect_fallback_warning};
 use self::{
     blockers::PodCaptureConstraints,
     detect::{

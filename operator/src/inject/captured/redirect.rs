@@ -1,7 +1,7 @@
 //! Redirect mode: an init container installs nftables rules that redirect a Service's IPs to the sidecar. The
 //! sidecar listens on otherwise unused ports, so the application can still bind the Service's port numbers.
 //!
-//! In a meshed pod, further rules redirect all other TCP connections and may filter inbound ones. Where
+//! In a meshed pod, further rules redirect the cluster's other TCP connections in both directions. Where
 //! `NET_ADMIN` is forbidden, the node agent installs the rules and the init container only waits for them.
 
 use std::{
@@ -31,8 +31,6 @@ use crate::inject::{
 const EXEMPT_GROUP_FLAG: &str = "--except-group";
 /// The flag that makes the init container wait for the node agent.
 const WAIT_FLAG: &str = "--wait";
-/// The flag that names a port that the inbound filter leaves open.
-const OPEN_FLAG: &str = "--open";
 
 /// The only Pod Security Standard that lets a container add `NET_ADMIN`.
 const PRIVILEGED_STANDARD: &str = "privileged";
@@ -109,15 +107,6 @@ pub(in crate::inject) fn choose_installer(
         false if settings.node_agent => Ok(RuleInstaller::NodeAgent),
         false => Err(net_admin_denied_message(namespace)),
     }
-}
-
-/// Returns the ports that the filter of an injected pod leaves open.
-pub(in crate::inject) fn filter_open_ports(pod: &PodView<'_>) -> Vec<u16> {
-    let containers = pod.init_containers().iter().filter(|container| is_redirect_container(container));
-    containers
-        .flat_map(|container| flag_values(container, OPEN_FLAG))
-        .filter_map(|port| port.parse().ok())
-        .collect()
 }
 
 fn container_args(container: &Value) -> impl Iterator<Item = &str> {
@@ -220,14 +209,26 @@ impl PodRules<'_> {
 
     fn args(&self, exempt_gid: String) -> Value {
         let command = [REDIRECT_COMMAND.to_owned(), EXEMPT_GROUP_FLAG.to_owned(), exempt_gid];
-        let flags = [
-            (self.installer == RuleInstaller::NodeAgent).then_some(WAIT_FLAG),
-            self.mesh.capture.is_some_and(MeshCapture::redirects).then_some("--all-tcp"),
-            (self.mesh.capture == Some(MeshCapture::Filtered)).then_some("--filter"),
-        ];
-        let flags = flags.into_iter().flatten().map(str::to_owned);
-        let open = self.mesh.open.iter().flat_map(|port| [OPEN_FLAG.to_owned(), port.to_string()]);
-        let redirections = self.redirections.iter().map(RedirectRule::to_string);
-        command.into_iter().chain(flags).chain(open).chain(redirections).collect()
+        let mut args = Vec::from(command);
+        if self.installer == RuleInstaller::NodeAgent {
+            args.push(WAIT_FLAG.to_owned());
+        }
+        let flags: &[&str] = match self.mesh.capture {
+            Some(MeshCapture::Transparent) => &["--all-tcp", "--inbound"],
+            Some(MeshCapture::Redirect) => &["--all-tcp"],
+            Some(MeshCapture::Filtered) => &["--all-tcp", "--filter"],
+            Some(MeshCapture::HostsFile) | None => &[],
+        };
+        args.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        args.extend(repeat_flag("--open", &self.mesh.open));
+        args.extend(repeat_flag("--network", &self.mesh.networks));
+        args.extend(repeat_flag("--skip-port", &self.mesh.skip_ports));
+        args.extend(repeat_flag("--skip-network", &self.mesh.skip_networks));
+        args.extend(self.redirections.iter().map(RedirectRule::to_string));
+        args.into()
     }
+}
+
+fn repeat_flag(flag: &str, values: &[impl ToString]) -> impl Iterator<Item = String> {
+    values.iter().flat_map(move |value| [flag.to_owned(), value.to_string()])
 }

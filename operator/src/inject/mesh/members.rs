@@ -59,7 +59,13 @@ fn sorted_services(services: &dyn ServiceInfoSource, namespace: &str) -> Vec<(St
     listed
 }
 
-fn can_be_meshed(service: &ServiceInfo) -> bool {
+/// Returns `true` if the Service belongs in the directories that cover its namespace.
+pub(crate) fn can_be_meshed(service: &ServiceInfo) -> bool {
+    !service.selector.is_empty() && has_tunneled_port(service)
+}
+
+/// Returns `true` if the Service may lead to a port that a tunnel can reach.
+pub(crate) fn has_tunneled_port(service: &ServiceInfo) -> bool {
     // A tunnel never leads to the sidecar's own ports, such as that of the key-value store's Service.
     let can_be_tunneled = |port: &ServicePortInfo| {
         port.transport == Some(Transport::Tcp)
@@ -67,7 +73,7 @@ fn can_be_meshed(service: &ServiceInfo) -> bool {
     };
     // A headless Service need not list any ports.
     let has_ports = service.ports.iter().any(can_be_tunneled) || service.headless && service.ports.is_empty();
-    service.external_name.is_none() && !service.selector.is_empty() && has_ports
+    service.external_name.is_none() && has_ports
 }
 
 /// Returns the Service ports that lead to the pod. An injected pod keeps its entries, because a restore from a

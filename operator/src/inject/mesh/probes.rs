@@ -1,6 +1,6 @@
-//! Points the probes and HTTP lifecycle hooks of a filtered pod at the sidecar, and restores them.
+//! Points the probes and HTTP lifecycle hooks of a redirected pod at the sidecar, and restores them.
 //!
-//! The filter cannot exempt the kubelet, because NodePort traffic can have the same source address. The
+//! The rules cannot exempt the kubelet, because NodePort traffic can have the same source address. The
 //! original handlers are kept in the sidecar's environment, so they cannot be changed while the pod runs.
 
 use crds::{
@@ -29,9 +29,9 @@ pub(in crate::inject) struct ProbeRewrite {
 }
 
 impl ProbeRewrite {
-    /// Rewrites the handlers that connect to a port other than `open_ports`. `admission_uid` makes the paths
+    /// Rewrites the handlers that connect to a port other than `direct_ports`. `admission_uid` makes the paths
     /// unpredictable.
-    pub(in crate::inject) fn new(pod: &PodView<'_>, open_ports: &[u16], admission_uid: &str) -> Self {
+    pub(in crate::inject) fn new(pod: &PodView<'_>, direct_ports: &[u16], admission_uid: &str) -> Self {
         let previous = declared_probes(pod);
         let mut rewrite = Self::default();
         for slot in HandlerSlot::list(pod) {
@@ -42,8 +42,8 @@ impl ProbeRewrite {
                 continue;
             }
             let Some((kind, port)) = slot.target() else { continue };
-            let is_open = open_ports.contains(&port) || (ADMIN_PORT..=MESH_TUNNEL_PORT).contains(&port);
-            if is_open || slot.runs_before_filter(pod) {
+            let is_direct = direct_ports.contains(&port) || (ADMIN_PORT..=MESH_TUNNEL_PORT).contains(&port);
+            if is_direct || slot.runs_before_sidecar(pod) {
                 continue;
             }
             let path = slot.admin_path(admission_uid);
@@ -130,7 +130,7 @@ impl<'a> HandlerSlot<'a> {
 
     /// Returns `true` for the startup handlers of a native sidecar that another webhook has put before ours.
     /// Our sidecar does not start until they succeed.
-    fn runs_before_filter(&self, pod: &PodView<'_>) -> bool {
+    fn runs_before_sidecar(&self, pod: &PodView<'_>) -> bool {
         let mut earlier = pod.init_containers().iter().take_while(|other| name(other) != SIDECAR_CONTAINER);
         matches!(self.pointer, "/startupProbe" | "/lifecycle/postStart")
             && pod.sidecar().is_some()

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{NATIVE, apply_patch, policy, settings};
 use crate::inject::{
-    InjectDecision, InjectRequest, InjectSettings,
+    ClusterNetworks, InjectDecision, InjectRequest, InjectSettings,
     captured::{BypassedHostname, SkipReason},
     inject,
     mesh::PodMesh,
@@ -27,6 +27,7 @@ struct Cluster {
     policies: Vec<Arc<SidecarPolicy>>,
     services: BTreeMap<(String, String), Arc<ServiceInfo>>,
     is_restricted: bool,
+    networks: Arc<ClusterNetworks>,
     settings: InjectSettings,
 }
 
@@ -44,6 +45,14 @@ impl ServiceInfoSource for Cluster {
         listed.map(|((_, name), service)| (name.clone(), Arc::clone(service))).collect()
     }
 
+    fn needs_older_capture(&self, _: &str, image: &str) -> bool {
+        image == "old:1"
+    }
+
+    fn networks(&self) -> Arc<ClusterNetworks> {
+        Arc::clone(&self.networks)
+    }
+
     fn allows_net_admin(&self, _: &str) -> bool {
         !self.is_restricted
     }
@@ -52,8 +61,13 @@ impl ServiceInfoSource for Cluster {
 impl Cluster {
     fn new(spec: Value) -> Self {
         let policies = vec![policy("data", spec)];
-        let mut cluster =
-            Self { policies, services: BTreeMap::new(), is_restricted: false, settings: settings() };
+        let mut cluster = Self {
+            policies,
+            services: BTreeMap::new(),
+            is_restricted: false,
+            networks: Arc::default(),
+            settings: settings(),
+        };
         let ports = json!([{"port": 80, "targetPort": "http"}]);
         cluster.add_service("analytics/web", json!({"selector": {"app": "web"}, "ports": ports}));
         cluster.add_simple_service("analytics/cart", &[7070]);
@@ -203,22 +217,92 @@ fn hosts_file_has_limited_size() {
 fn redirect_needs_no_services() {
     let (pod, warnings) = Cluster::new(json!({"capture": "Redirect", "mesh": {}})).admit(&web_pod());
     assert_eq!(warnings, [""; 0]);
-    assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --all-tcp");
+    assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --all-tcp --inbound");
+    assert_eq!(env(&pod, "SIDECAR_PORT_NAMES"), Some("http=8080"));
+    assert!(env(&pod, "SIDECAR_SERVICE_ACCOUNT").is_some());
     assert_eq!(pod["spec"]["initContainers"][1]["securityContext"]["runAsGroup"], 15470);
-    assert_eq!((env(&pod, "SIDECAR_MESH"), &pod["spec"]["hostAliases"]), (Some("Redirect"), &Value::Null));
+    assert_eq!((env(&pod, "SIDECAR_MESH"), &pod["spec"]["hostAliases"]), (Some("Transparent"), &Value::Null));
     assert_eq!(without_sidecar(&pod), web_pod());
 }
 
 #[test]
-fn filter_follows_service_account() {
+fn rules_follow_skips_and_cluster_networks() {
+    let networks = |text: &str| Arc::new(ClusterNetworks::new(&[text.parse().unwrap()], Vec::new(), &[]));
+    let mesh = json!({"skipPorts": [26, 25], "skipNetworks": ["10.1.2.3/24"]});
+    let mut cluster = Cluster::new(json!({"capture": "Redirect", "mesh": mesh}));
+    let (offline, _) = cluster.admit(&web_pod());
+    cluster.networks = networks("10.1.0.0/16");
+    let (pod, _) = cluster.admit(&offline);
+    let expected = "--inbound --network 10.1.0.0/16 --skip-port 25 --skip-port 26 --skip-network 10.1.2.0/24";
+    assert!(redirect_args(&pod).ends_with(expected), "{}", redirect_args(&pod));
+    let addresses = [[10, 1, 1, 1], [10, 1, 2, 1], [10, 2, 1, 1]];
+    assert_eq!(addresses.map(|address| record(&pod).redirects_to(address.into())), [true, false, false]);
+    for (network, expected) in [("10.1.0.0/16", false), ("10.1.0.0/17", false), ("10.0.0.0/8", true)] {
+        cluster.networks = networks(network);
+        assert_eq!(cluster.is_outdated(&pod), expected, "{network}");
+    }
+}
+
+#[test]
+fn strict_pod_knows_its_generation() {
+    let permissive = Cluster::new(json!({"capture": "Redirect", "mesh": {}}));
+    let mut pod = web_pod();
+    for (cluster, expected) in
+        [(&permissive, None), (&Cluster::new(strict()), Some("3")), (&permissive, Some("0"))]
+    {
+        pod = cluster.admit(&pod).0;
+        assert_eq!(env(&pod, "SIDECAR_STRICT_GENERATION"), expected);
+    }
+}
+
+#[test]
+fn sidecars_group_is_reserved() {
     let cluster = Cluster::new(strict());
-    let (mut pod, _) = cluster.admit(&web_pod());
-    assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --all-tcp --filter --open 9090");
-    assert_eq!(pod["metadata"]["annotations"][annotations::MESH], r#"{"capture":"Filtered","open":[9090]}"#);
-    pod["spec"]["serviceAccountName"] = "other".into();
-    let (pod, _) = cluster.admit(&pod);
-    assert!(redirect_args(&pod).ends_with("--open 1 --open 9090"));
-    assert_eq!(record(&pod).open, [1, 9090]);
+    let context = json!({"runAsGroup": 15470});
+    let mut inherited = web_pod();
+    inherited["spec"]["securityContext"] = context.clone();
+    let mut added_later = cluster.admit(&web_pod()).0;
+    add_container(&mut added_later, json!({"name": "late", "securityContext": context}));
+    for (original, name) in [(&inherited, "app"), (&added_later, "late")] {
+        assert!(
+            cluster.denial(original).contains(&format!("container {name} runs with the sidecar's group"))
+        );
+        let (pod, warnings) = Cluster::new(json!({"capture": "Redirect", "mesh": {}})).admit(original);
+        assert!(matches!(&warnings[..], [warning] if warning.contains("runAsGroup")), "{warnings:?}");
+        assert_eq!(record(&pod).exempt, [name]);
+    }
+    assert_eq!(Cluster::new(json!({"mesh": {"mode": "Strict"}})).admit(&inherited).1, [""; 0]);
+    inherited["spec"]["containers"][0]["securityContext"] = json!({"runAsGroup": 1});
+    assert_eq!(cluster.admit(&inherited).1, [""; 0]);
+}
+
+#[test]
+fn older_image_keeps_older_capture() {
+    let pinned = |mode: &str, port: u16| {
+        let mesh = json!({"mode": mode, "open": [{"ports": [port]}, {"to": ["other"], "ports": [1]}]});
+        Cluster::new(json!({"capture": "Redirect", "mesh": mesh, "injection": {"image": "old:1"}}))
+    };
+    let (redirected, warnings) = pinned("Permissive", 9090).admit(&probed_pod());
+    assert!(matches!(&warnings[..], [warning] if warning.contains("too old")), "{warnings:?}");
+    assert!(
+        redirect_args(&redirected).ends_with("--all-tcp") && env(&redirected, "SIDECAR_PROBES").is_none()
+    );
+    let mut cluster = pinned("Strict", 9090);
+    let (filtered, _) = cluster.admit(&redirected);
+    assert!(redirect_args(&filtered).ends_with("--all-tcp --filter --open 9090"));
+    assert_eq!((env(&filtered, "SIDECAR_MESH"), declared_probes(&filtered).len()), (Some("Filtered"), 4));
+    assert!(cluster.is_outdated(&redirected) && !cluster.is_outdated(&filtered));
+    assert!(pinned("Strict", 9091).is_outdated(&filtered));
+
+    let unpinned = Cluster::new(strict());
+    assert!(unpinned.is_outdated(&filtered));
+    assert_eq!(unpinned.admit(&filtered).0, filtered);
+    assert_eq!(env(&unpinned.admit(&redirected).0, "SIDECAR_MESH"), Some("Transparent"));
+
+    // The operator's own image is current, even if its tag was reused.
+    cluster.settings.sidecar_image = "old:1".to_owned();
+    assert!(cluster.is_outdated(&filtered));
+    assert_eq!(env(&cluster.admit(&filtered).0, "SIDECAR_MESH"), Some("Transparent"));
 }
 
 #[test]
@@ -236,7 +320,7 @@ fn restricted_namespace_needs_node_agent() {
     assert!(cluster.denial(&web_pod()).contains("forbids NET_ADMIN"));
     cluster.settings.node_agent = true;
     let (pod, _) = cluster.admit(&web_pod());
-    assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --wait --all-tcp --filter --open 9090");
+    assert_eq!(redirect_args(&pod), "redirect --except-group 15470 --wait --all-tcp --inbound");
     let containers = &pod["spec"]["initContainers"];
     assert_eq!(containers[0]["securityContext"], containers[1]["securityContext"]);
 }
@@ -315,15 +399,15 @@ fn webhook_completes_offline_injection() {
 }
 
 #[test]
-fn injected_manifest_cannot_skip_filter() {
+fn injected_manifest_cannot_skip_capture() {
     let cluster = Cluster::new(strict());
     let older = Cluster::new(json!({"mesh": {}})).admit(&web_pod()).0;
     let mut edited = cluster.admit(&web_pod()).0;
     edited["spec"]["initContainers"].as_array_mut().unwrap().remove(0);
     for manifest in [older, edited] {
         let (pod, _) = cluster.admit(&manifest);
-        assert_eq!(env(&pod, "SIDECAR_MESH"), Some("Filtered"));
-        assert!(redirect_args(&pod).contains("--filter"));
+        assert_eq!(env(&pod, "SIDECAR_MESH"), Some("Transparent"));
+        assert!(redirect_args(&pod).contains("--inbound"));
     }
 }
 
@@ -341,19 +425,27 @@ fn combined_mesh_keeps_its_capture() {
     platform["combine"] = true.into();
     cluster.policies.extend([policy("a", platform), policy("b", json!({"combine": true, "mesh": {}}))]);
     let (pod, warnings) = cluster.admit(&web_pod());
-    assert_eq!(record(&pod).capture, Some(MeshCapture::Filtered));
+    assert_eq!(record(&pod).capture, Some(MeshCapture::Transparent));
     assert!(warnings.iter().all(|warning| !warning.contains("skipped")), "{warnings:?}");
 }
 
 #[test]
 fn other_policies_keep_ports_closed() {
-    let mut cluster = Cluster::new(json!({"mesh": {"open": [{"ports": [8080]}]}}));
+    let mut cluster = Cluster::new(json!({"mesh": {
+        "open": [{"ports": [8080]}], "skipPorts": [8080], "skipNetworks": ["10.0.0.0/8"],
+        "allow": [{"to": ["*"], "networks": ["10.0.0.0/8"]}],
+    }}));
     cluster.policies.extend((0..8).map(|number| policy(&format!("a{number}"), json!({"combine": true}))));
-    let mesh = json!({"mode": "Strict", "open": [{"ports": [9090]}]});
+    let mesh = json!({"mode": "Strict", "skipPorts": [9090]});
     cluster.policies.push(policy("platform", json!({"combine": true, "capture": "Redirect", "mesh": mesh})));
     let (pod, warnings) = cluster.admit(&web_pod());
-    assert_eq!((record(&pod).capture, record(&pod).open), (Some(MeshCapture::Filtered), vec![9090]));
-    assert!(warnings.iter().any(|warning| warning.starts_with("mesh.open of policy")), "{warnings:?}");
+    assert!(redirect_args(&pod).ends_with("--inbound --skip-port 9090"));
+    for field in ["open", "skipPorts", "skipNetworks", "allow.networks"] {
+        assert!(
+            warnings.iter().any(|warning| warning.starts_with(&format!("mesh.{field} of policy"))),
+            "{warnings:?}"
+        );
+    }
 }
 
 #[test]
@@ -369,8 +461,10 @@ fn only_fixed_settings_make_pods_outdated() {
         (json!({"mesh": {}}), json!({"capture": "Redirect", "mesh": {}}), true),
         (json!({"mesh": {}}), json!({"mesh": {"mode": "Strict", "open": [{"ports": [1]}]}}), false),
         (json!({"mesh": {"exclude": ["cart"]}}), json!({"mesh": {}}), true),
-        (strict(), edit("mode", json!("Permissive")), true),
-        (strict(), edit("open", json!([])), true),
+        (strict(), edit("mode", json!("Permissive")), false),
+        (strict(), edit("open", json!([])), false),
+        (strict(), edit("skipPorts", json!([25])), true),
+        (strict(), edit("skipNetworks", json!(["10.0.0.0/8"])), true),
         (strict(), edit("open", json!([{"ports": [9090]}])), false),
         (strict(), edit("allow", json!([{"to": ["*"], "from": []}])), false),
     ] {
@@ -415,8 +509,9 @@ fn declared_probes(pod: &Value) -> Vec<RewrittenProbe> {
 }
 
 #[test]
-fn rewrites_probes_of_closed_ports() {
-    let (pod, _) = Cluster::new(strict()).admit(&probed_pod());
+fn rewrites_probes_of_redirected_ports() {
+    let mesh = json!({"skipPorts": [9090], "open": [{"ports": [8080]}]});
+    let (pod, _) = Cluster::new(json!({"capture": "Redirect", "mesh": mesh})).admit(&probed_pod());
     let declared: Vec<_> =
         declared_probes(&pod).iter().map(|probe| (probe.port, probe.timeout_seconds)).collect();
     assert_eq!(declared, [(5432, Some(1)), (8080, Some(9)), (50051, Some(1)), (8080, None)]);
@@ -430,8 +525,8 @@ fn rewrites_probes_of_closed_ports() {
     assert!(!env(&pod, "SIDECAR_PROBES").unwrap().contains('$'));
     assert_eq!(without_sidecar(&pod), probed_pod());
 
-    let (pod, _) = Cluster::new(json!({"capture": "Redirect", "mesh": {}})).admit(&probed_pod());
-    assert_eq!(pod["spec"]["containers"], probed_pod()["spec"]["containers"], "there is no filter");
+    let (pod, _) = Cluster::new(json!({"mesh": {}})).admit(&probed_pod());
+    assert_eq!(pod["spec"]["containers"], probed_pod()["spec"]["containers"], "nothing is redirected");
 }
 
 #[test]

@@ -80,6 +80,11 @@ both:
   - ['', {mesh: {}, kv: {}}]
   - [kv files awsCredentials, {mesh: {}, kv: null, files: null, awsCredentials: null}]
   - ['mesh.allow[0].ports', {mesh: {allow: [{to: ['*'], from: [], ports: [80]}], open: [{ports: [80]}]}}]
+  - ['mesh.allow[0].requests', {mesh: {allow: [{to: [a], from: [], requests: [{method: GET}]}]}}]
+  - ['mesh.allow[0].requests[0].method', {mesh: {allow: [{to: [a], from: [./*], requests: [{method: CONNECT}]}]}}]
+  - ['mesh.allow[0].requests[0].method', {mesh: {allow: [{to: [a], from: [./*], requests: [{method: GET, grpcMethod: {service: a}}]}]}}]
+  - ['mesh.allow[0].requests[0].path.value', {mesh: {allow: [{to: [a], from: [./*], requests: [{path: {value: '/a?b'}}]}]}}]
+  - ['mesh.allow[0].requests[0].path.value', {mesh: {allow: [{to: [a], from: [./*], requests: [{path: {value: /a/*}}]}]}}]
 
 file:
   http:
@@ -134,3 +139,6 @@ policy:
   - - files.startTimeout files.items[0].reload.method
     - injection: {startupProbe: {failureThreshold: 10}}
       files: {mountPath: /a, items: [{path: a, configMap: {name: a, key: a}, reload: {signal: HUP, process: a, method: PUT}}]}
+  - [mesh.skipPorts mesh.skipNetworks, {mesh: {skipPorts: [25], skipNetworks: [10.0.0.0/8]}}]
+  - ['mesh.allow[0].networks', {mesh: {allow: [{to: [a], networks: [10.0.0.0/8]}]}}]
+  - ['mesh.allow[0].ports', {capture: Redirect, mesh: {skipPorts: [25], allow: [{to: [a], networks: [10.0.0.0/8], ports: [25]}]}}]

@@ -1,3 +1,4 @@
+mod mesh;
 mod validation;
 
 use std::sync::Arc;

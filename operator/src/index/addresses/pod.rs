@@ -1,0 +1,58 @@
+//! The fields of a meshed pod that its callers need. They come from the spec, which cannot be edited.
+
+use std::net::IpAddr;
+
+use crds::{
+    mesh::{MESH_ENV_VAR, MeshCapture},
+    names::{REDIRECT_CONTAINER, SIDECAR_CONTAINER},
+};
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct MeshedPod {
+    pub uid: String,
+    pub namespace: String,
+    pub account: String,
+    /// Empty until the kubelet reports the addresses, and again once it has released them.
+    pub ips: Vec<IpAddr>,
+    /// Whether the pod accepts tunnels on the application's ports.
+    pub same_port: bool,
+    pub skip_ports: Vec<u16>,
+    pub is_terminating: bool,
+    /// Creation time in Unix seconds.
+    pub created_at: i64,
+}
+
+impl MeshedPod {
+    /// Returns `None` for a pod that is not meshed, or has no address of its own.
+    pub(super) fn parse(pod: Pod) -> Option<Self> {
+        let spec = pod.spec.filter(|spec| spec.host_network != Some(true))?;
+        let container = |name: &str| spec.init_containers.iter().flatten().find(|found| found.name == name);
+        let mut variables = container(SIDECAR_CONTAINER)?.env.iter().flatten();
+        let capture: MeshCapture =
+            variables.rfind(|variable| variable.name == MESH_ENV_VAR)?.value.as_ref()?.parse().ok()?;
+        let is_terminating = pod.metadata.deletion_timestamp.is_some();
+        let status = pod.status.filter(|status| !(is_terminating && lacks_sandbox(status)));
+        let ips = status.and_then(|status| status.pod_ips).unwrap_or_default();
+        Some(Self {
+            uid: pod.metadata.uid?,
+            namespace: pod.metadata.namespace?,
+            ips: ips.iter().filter_map(|entry| entry.ip.parse().ok()).collect(),
+            same_port: capture == MeshCapture::Transparent,
+            skip_ports: container(REDIRECT_CONTAINER).map(skipped_ports).unwrap_or_default(),
+            account: spec.service_account_name.unwrap_or_else(|| "default".to_owned()),
+            is_terminating,
+            created_at: pod.metadata.creation_timestamp.map_or(0, |time| time.0.as_second()),
+        })
+    }
+}
+
+fn lacks_sandbox(status: &PodStatus) -> bool {
+    let mut conditions = status.conditions.iter().flatten();
+    conditions.any(|condition| condition.type_ == "PodReadyToStartContainers" && condition.status == "False")
+}
+
+fn skipped_ports(redirect: &Container) -> Vec<u16> {
+    let pairs = redirect.args.as_deref().unwrap_or_default().windows(2);
+    pairs.filter(|pair| pair[0] == "--skip-port").filter_map(|pair| pair[1].parse().ok()).collect()
+}
