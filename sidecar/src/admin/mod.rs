@@ -101,6 +101,7 @@ async fn serve_connection(
     permit: OwnedSemaphorePermit,
 ) {
     let probe_started = Notify::new();
+    let peer_ip = stream.peer_addr().ok().map(|peer| peer.ip().to_canonical());
     let service = service_fn(|request| {
         let endpoints = &endpoints;
         let probe_started = &probe_started;
@@ -109,7 +110,9 @@ async fn serve_connection(
                 return Ok(endpoints.serve(&request, caller).await);
             };
             probe_started.notify_one();
-            probe.respond(request.headers()).await.map(|(status, body)| respond::text_response(status, body))
+            let as_caller = peer_ip.filter(|_| endpoints.keeps_caller_address());
+            let outcome = probe.respond(request.headers(), as_caller).await;
+            outcome.map(|(status, body)| respond::text_response(status, body))
         }
     });
     let connection = http1::Builder::new()

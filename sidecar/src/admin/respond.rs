@@ -73,6 +73,10 @@ impl AdminEndpoints {
         Self { mesh, ..self }
     }
 
+    pub(super) fn keeps_caller_address(&self) -> bool {
+        self.mesh.as_ref().is_some_and(|mesh| mesh.keeps_caller_address())
+    }
+
     pub(super) async fn serve<B>(&self, request: &Request<B>, caller: AdminCaller) -> Response<Full<Bytes>> {
         let method = request.method();
         let path = request.uri().path();

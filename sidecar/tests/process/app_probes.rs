@@ -2,7 +2,7 @@
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::mpsc::{self, Receiver},
     thread,
     time::Duration,
@@ -95,17 +95,97 @@ fn http_probe_sends_only_declared_request() {
     let request = "GET /probe/a?b HTTP/1.1\r\nHost: a\r\nUser-Agent: kube-probe/1.37\r\nX-B: 1\r\n\r\n";
     kubelet.write_all(request.as_bytes()).unwrap();
     let head = requests.recv_timeout(STEP_TIMEOUT).unwrap();
-    let mut lines: Vec<&str> = head.lines().collect();
-    lines.sort_unstable();
+    let lines: Vec<&str> = head.lines().collect();
     let expected = [
         "GET /ok?full=1 HTTP/1.1",
-        "connection: close",
-        "host: shop.test",
-        "user-agent: kube-probe/1.37",
-        "x-a: 1",
-        "x-a: 2",
+        "Host: shop.test",
+        "User-Agent: kube-probe/1.37",
+        "X-A: 1",
+        "X-A: 2",
+        "Connection: close",
     ];
     assert_eq!(lines, expected);
+}
+
+/// The expected targets are those that the kubelet's prober sends.
+#[test]
+fn http_probe_encodes_path_like_kubelet() {
+    let (port, requests) = start_app();
+    let cases = [
+        ("", "/"),
+        ("?a=1", "/?a=1"),
+        ("http://localhost:8080/ok?a#b", "/ok?a"),
+        ("//host/ok", "/ok"),
+        ("///ok", "///ok"),
+        ("/a/../b/./c", "/a/../b/./c"),
+        ("/a%2Fb[1]", "/a%2Fb[1]"),
+        ("/a%2Fb c\\é", "/a/b%20c%5C%C3%A9"),
+        ("/100%?a", "/100%25%3Fa"),
+        ("/q?a={\"b\":'c'}", "/q?a={\"b\":'c'}"),
+        ("/to/http://a/b", "/to/http://a/b"),
+    ];
+    let declare = |index: usize| {
+        probe(&index.to_string(), port, json!({"httpGet": {"path": cases[index].0, "port": port}}))
+    };
+    let sidecar = start_sidecar(&(0..cases.len()).map(declare).collect::<Vec<_>>());
+    for (index, (path, target)) in cases.into_iter().enumerate() {
+        assert_eq!(status(&sidecar, &index.to_string()), Some(200), "{path}");
+        assert_eq!(requests.recv_timeout(STEP_TIMEOUT).unwrap().split(' ').nth(1), Some(target));
+    }
+}
+
+/// Starts an application that responds before it reads the request, and waits for the client to close.
+fn start_fixed_app(response: &str) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let response = response.to_owned();
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let _ = client.write_all(response.as_bytes());
+            let _ = client.shutdown(Shutdown::Write);
+            let _ = client.read_to_end(&mut Vec::new());
+        }
+    });
+    port
+}
+
+#[test]
+fn http_probe_judges_response_like_kubelet() {
+    let many_headers = format!("HTTP/1.1 200 OK\r\n{}\r\n", "X-A: b\r\n".repeat(500));
+    let long_body = format!("HTTP/1.1 200 OK\r\nContent-Length: 99999\r\n\r\n{}", "a".repeat(10 * 1024));
+    let truncated = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nsecret";
+    let cases = [
+        ("folded", "HTTP/1.1 200 OK\r\nX-A: b\r\n c\r\n\r\n", 200),
+        ("spaces", "HTTP/1.1  200  OK\r\nX-A : b\r\nApp Version: 1\r\n\r\n", 200),
+        ("bare", "HTTP/2.0 200\n\nsecret", 200),
+        ("interim", "HTTP/1.1 103 X\r\n\r\nHTTP/1.1 204 X\r\nContent-Length: 1\r\n\r\n", 200),
+        ("chunked", "HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n1;a\r\nb\r\n0\r\n\r\n", 200),
+        ("old-chunked", "HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nsecret", 200),
+        ("no-location", "HTTP/1.1 302 X\r\nLocation:\r\n\r\n", 200),
+        ("many-headers", &many_headers, 200),
+        ("long-body", &long_body, 200),
+        ("app/livenessProbe/1", truncated, 200),
+        ("app/readinessProbe/1", truncated, 503),
+        ("not-http", "secret 200\r\n\r\n", 503),
+        ("no-colon", "HTTP/1.1 200 OK\r\nsecret\r\n\r\n", 503),
+        ("half-head", "HTTP/1.1 200 OK\r\n", 503),
+        ("two-lengths", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nContent-Length: 1\r\n\r\na", 503),
+    ];
+    let sidecar =
+        start_sidecar(&cases.map(|(name, response, _)| http_probe(name, start_fixed_app(response))));
+    for (name, _, expected) in cases {
+        assert_eq!(status(&sidecar, name), Some(expected), "{name}");
+    }
+}
+
+#[test]
+fn only_https_hook_falls_back_to_http() {
+    let port = start_fixed_app("HTTP/1.1 200 OK\r\n\r\n");
+    let mut probes = ["hook", "probe"]
+        .map(|name| probe(name, port, json!({"httpGet": {"port": port, "scheme": "HTTPS"}})));
+    probes[0]["timeoutSeconds"] = Value::Null;
+    let sidecar = start_sidecar(&probes);
+    assert_eq!([status(&sidecar, "hook"), status(&sidecar, "probe")], [Some(200), Some(503)]);
 }
 
 #[test]
@@ -154,7 +234,7 @@ async fn serve_grpc_health(stream: tokio::net::TcpStream) {
     let mut connection = h2::server::handshake(stream).await.unwrap();
     while let Some(Ok((mut request, mut respond))) = connection.accept().await {
         tokio::spawn(async move {
-            let message = request.body_mut().data().await.unwrap().unwrap();
+            let message = request.body_mut().data().await.and_then(Result::ok).unwrap_or_default();
             let status = if message.ends_with(b"cart") { 1 } else { 2 };
             let mut body = respond.send_response(http::Response::new(()), false).unwrap();
             body.send_data(Bytes::from(vec![0, 0, 0, 0, 2, 8, status]), true).unwrap();
@@ -162,18 +242,66 @@ async fn serve_grpc_health(stream: tokio::net::TcpStream) {
     }
 }
 
-#[test]
-fn grpc_probe_checks_declared_service() {
+fn start_grpc_app() -> (tokio::runtime::Runtime, SocketAddr) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
-    let port = listener.local_addr().unwrap().port();
+    let address = listener.local_addr().unwrap();
     runtime.spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(serve_grpc_health(stream));
         }
     });
+    (runtime, address)
+}
+
+#[test]
+fn grpc_probe_checks_declared_service() {
+    let (_runtime, address) = start_grpc_app();
+    let port = address.port();
     let probes =
         ["cart", "db"].map(|name| probe(name, port, json!({"grpc": {"port": port, "service": name}})));
     let sidecar = start_sidecar(&probes);
     assert_eq!([status(&sidecar, "cart"), status(&sidecar, "db")], [Some(200), Some(503)]);
+}
+
+#[test]
+fn probes_use_declared_protocol() {
+    let (_runtime, address) = start_grpc_app();
+    let tls_server = Sidecar::with_config(|port| {
+        let tls = json!({"certificateFile": tls_fixture("p256.crt"), "keyFile": tls_fixture("p256.key")});
+        let sites = json!([{"name": "main", "protocol": "Http2", "backends": [{"addresses": [address]}]}]);
+        let listener =
+            json!({"name": "web", "port": port, "tls": tls, "health": {"enabled": false}, "sites": sites});
+        json!({"http": [listener]}).to_string()
+    });
+    let sidecar = start_sidecar(&[
+        probe("h2c", address.port(), json!({"httpGet": {"port": 1, "protocol": "HTTP2"}})),
+        probe(
+            "tls",
+            tls_server.address.port(),
+            json!({"grpc": {"port": 1, "service": "cart", "mode": "TLS"}}),
+        ),
+    ]);
+    assert_eq!([status(&sidecar, "h2c"), status(&sidecar, "tls")], [Some(200), Some(200)]);
+}
+
+mod privileged {
+    use testkit::{mesh_pods::PodNetwork, reexec_in_netns};
+
+    use super::*;
+
+    #[test]
+    fn application_sees_kubelet_address() {
+        if !reexec_in_netns() {
+            return;
+        }
+        let probes = json!([probe("a", 80, json!({"tcpSocket": {"port": 80}}))]).to_string();
+        let config = json!({"mesh": {"mode": "Strict"}});
+        let (pod, sidecar) =
+            PodNetwork::create().add_meshed_pod(2, "shop/web", &config, &[("SIDECAR_PROBES", &probes)]);
+        assert_eq!(status(&sidecar, "a"), Some(503));
+        let app = pod.enter(|| TcpListener::bind("0.0.0.0:80")).unwrap();
+        assert_eq!(status(&sidecar, "a"), Some(200));
+        assert_eq!(app.accept().unwrap().1.ip().to_string(), "10.0.0.1");
+    }
 }
