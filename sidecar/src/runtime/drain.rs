@@ -16,6 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// open.
 pub(super) async fn drain(mut listeners: ListenerManager, mode: ShutdownMode, timeout: Duration) {
     let deadline = Instant::now() + timeout;
+    sidecar_l4_proxy::close_abandoned_connections();
     if mode == ShutdownMode::Container {
         listeners.ask_clients_to_disconnect();
         // Start sending the key-value store's data to its peers now. Waiting for the application to exit may

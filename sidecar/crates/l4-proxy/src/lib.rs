@@ -11,7 +11,7 @@ mod udp;
 
 pub use access::ConnectionLogger;
 use crds::metrics::MetricGroup;
-pub use tcp::{Metrics, TcpListener, TcpListenerParts, has_live_backend, relay};
+pub use tcp::{Metrics, TcpListener, TcpListenerParts, close_abandoned_connections, has_live_backend, relay};
 pub use udp::{Metrics as UdpMetrics, UdpListener, UdpListenerParts};
 
 /// Returns the metric groups of the TCP and UDP listeners.

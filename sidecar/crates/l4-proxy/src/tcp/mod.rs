@@ -8,8 +8,10 @@ mod connect;
 mod counters;
 mod descriptors;
 mod flow;
+mod half_closed;
 mod idle;
 mod listener;
+mod local_peer;
 mod mesh;
 mod metrics;
 mod open_connection;
@@ -27,6 +29,7 @@ mod urgent;
 mod waiting;
 mod worker;
 
+pub use half_closed::close_abandoned_connections;
 pub use listener::{TcpListener, TcpListenerParts};
 pub(super) use metrics::metric_group;
 pub use metrics::{Metrics, has_live_backend};

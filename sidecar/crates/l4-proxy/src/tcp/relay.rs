@@ -7,6 +7,7 @@ use sidecar_net::Stream;
 
 use super::{
     flow::{Flow, FlowError},
+    half_closed::HalfCloseWatch,
     session::flush_and_reset,
 };
 
@@ -18,6 +19,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 pub async fn relay(mut client: Stream, mut server: Stream) {
     let mut flows = [Some(Flow::new()), Some(Flow::new())];
     let mut has_failed = false;
+    let mut half_close = HalfCloseWatch::default();
     poll_fn(|context| {
         for direction in [0, 1] {
             let (source, sink) =
@@ -35,7 +37,12 @@ pub async fn relay(mut client: Stream, mut server: Stream) {
                 Err(_) => return Poll::Ready(()),
             }
         }
-        if flows.iter().all(Option::is_none) { Poll::Ready(()) } else { Poll::Pending }
+        match &flows {
+            [None, None] => Poll::Ready(()),
+            [None, _] if !has_failed => half_close.poll_abandoned(context, &client, &server),
+            [_, None] if !has_failed => half_close.poll_abandoned(context, &server, &client),
+            _ => Poll::Pending,
+        }
     })
     .await;
     if has_failed {

@@ -19,6 +19,7 @@ use super::{
     connect::BackendConnection,
     counters::{BackendCounters, FailureCause},
     flow::{Flow, FlowError},
+    half_closed::HalfCloseWatch,
     idle::{IdleEvent, IdleTimer},
     postgres::StartupBytes,
     record::AccessLogRecorder,
@@ -53,6 +54,7 @@ pub(super) struct Session<'a> {
     backend_bytes_at_client_eof: u64,
     /// Total bytes delivered to both peers when the idle timer last expired.
     delivered_bytes_at_last_idle_check: Option<u64>,
+    half_close: HalfCloseWatch,
     idle_timer: IdleTimer,
     keepalive: Keepalive,
     started_at: Instant,
@@ -131,6 +133,7 @@ impl<'a> Session<'a> {
             write_failure: None,
             backend_bytes_at_client_eof: 0,
             delivered_bytes_at_last_idle_check: None,
+            half_close: HalfCloseWatch::default(),
             idle_timer: IdleTimer::new(settings.idle_timeout, settings.keepalive.idle),
             keepalive: settings.keepalive,
             started_at: Instant::now(),
@@ -285,6 +288,9 @@ impl<'a> Session<'a> {
         }
         if self.to_backend_done || self.to_client_done {
             self.registration.set_awaiting_response(true);
+            if self.write_failure.is_none() && self.poll_abandoned(context).is_ready() {
+                return Poll::Ready(Ok(()));
+            }
         }
         if self.rebalance_enabled {
             self.registration.set_write_blocked(self.is_write_blocked());
@@ -302,6 +308,14 @@ impl<'a> Session<'a> {
                     }
                 }
             }
+        }
+    }
+
+    /// Completes when the side that has sent EOF is gone.
+    fn poll_abandoned(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match self.to_backend_done {
+            true => self.half_close.poll_abandoned(context, &self.client, &self.server),
+            false => self.half_close.poll_abandoned(context, &self.server, &self.client),
         }
     }
 
