@@ -16,6 +16,7 @@ mod l4;
 mod l4_sites;
 mod listener_changes;
 mod loops;
+mod mesh_lookups;
 mod metrics;
 mod redirect;
 mod redirect_transparent;
