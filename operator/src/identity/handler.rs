@@ -15,6 +15,7 @@ use axum::{
     routing::post,
 };
 use bytes::Bytes;
+use crds::mesh::MeshCapture;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use jiff::Timestamp;
 use kube::Client;
@@ -98,9 +99,12 @@ async fn issue_certificate(shared: &HandlerState, request: Request) -> Result<St
 
 /// Waits until lookups know a meshed pod's address. Its application starts once the sidecar has a certificate,
 /// and may then announce that address to its peers.
+///
+/// Only pods with a redirect container wait. In the others, the sidecar starts before the kubelet's first
+/// report, which in turn precedes the sidecar's startup probe.
 async fn wait_for_address(IssuerState { index, metrics, .. }: &IssuerState, pod: &PodInfo) {
-    let is_meshed = PodMesh::from_annotations(&pod.annotations).capture.is_some();
-    if is_meshed && !index.api_health.outage().affects(&["pods"]) {
+    let redirects = PodMesh::from_annotations(&pod.annotations).capture.is_some_and(MeshCapture::redirects);
+    if redirects && !index.api_health.outage().affects(&["pods"]) {
         let started = Instant::now();
         let _ = timeout(ADDRESS_TIMEOUT, index.addresses.wait_until(|book| book.knows_address_of(&pod.uid)))
             .await;

@@ -127,15 +127,18 @@ async fn group_name_derives_from_policy() {
 #[tokio::test(start_paused = true)]
 async fn meshed_pod_waits_briefly_for_its_address() {
     let endpoint = TestIssuer::new();
-    let annotations =
-        [("sidecar.io/injected-policy", "mesh"), ("sidecar.io/mesh", r#"{"capture":"HostsFile"}"#)];
-    testing::add_pod(&endpoint.index, "shop", "meshed", &annotations);
+    for (name, mesh) in [("meshed", r#"{"capture":"Transparent"}"#), ("hosts", r#"{"capture":"HostsFile"}"#)]
+    {
+        let annotations = [("sidecar.io/injected-policy", "mesh"), ("sidecar.io/mesh", mesh)];
+        testing::add_pod(&endpoint.index, "shop", name, &annotations);
+    }
     let seconds_to_issue = async |token: &str| {
         let started = tokio::time::Instant::now();
         assert_eq!(endpoint.post(token, csr(&KeyPair::generate().unwrap())).await.0, StatusCode::OK);
         started.elapsed().as_secs()
     };
     assert_eq!(seconds_to_issue("Bearer web/web/u-1").await, 0, "this pod is not meshed");
+    assert_eq!(seconds_to_issue("Bearer web/hosts/hosts").await, 0);
     assert_eq!(seconds_to_issue("Bearer web/meshed/meshed").await, 3);
     let report_address = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
