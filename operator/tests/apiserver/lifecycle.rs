@@ -102,7 +102,7 @@ async fn flow_schema_prioritizes_leader_election() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn run_args() -> anyhow::Result<RunArgs> {
+pub(super) fn run_args() -> anyhow::Result<RunArgs> {
     let line =
         ["operator", "run", "--namespace", NAMESPACE, "--pod-name", "one", "--sidecar-image", "sidecar:test"];
     match Cli::try_parse_from(line)?.command {

@@ -15,6 +15,7 @@ mod garbage_collection;
 mod identity;
 mod ineffective_settings;
 mod lifecycle;
+mod lookup;
 mod mesh;
 mod mesh_rules;
 mod metrics;
