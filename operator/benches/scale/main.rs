@@ -4,7 +4,10 @@
 //! Run with `cargo bench --workspace --profile release --bench scale`. Add `-- --quick` for a five-minute run
 //! instead of twenty, or `-- --pod-creation` to measure only the cost of new pods in about two minutes. The pods
 //! never run; only the operator's work is measured.
+//!
+//! `-- --lookups` measures the mesh's address lookups instead, and writes `target/bench/lookup.jsonl`.
 
+mod lookups;
 mod population;
 mod replica;
 
@@ -39,6 +42,8 @@ const LARGE_POD_COUNT: usize = 50_000;
 const QUICK_FLAG: &str = "--quick";
 /// Measures only the CPU time and the latency of new pods, without the small namespaces.
 const POD_CREATION_FLAG: &str = "--pod-creation";
+/// Measures address lookups with 10,000 pods and 2,000 sidecars, or a tenth of them with [`QUICK_FLAG`].
+const LOOKUPS_FLAG: &str = "--lookups";
 /// Number of pods added to measure the CPU cost per pod. Each one changes the pod count of one policy.
 const CHURN_POD_COUNT: usize = 200;
 const POD_CREATION_SAMPLES: usize = 300;
@@ -53,6 +58,10 @@ fn main() -> Result<(), BenchError> {
     }
     let server = ApiServer::start()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    if has_flag(LOOKUPS_FLAG) {
+        let namespace_count = if has_flag(QUICK_FLAG) { 10 } else { 100 };
+        return figures::report("lookup", &runtime.block_on(lookups::measure(&server, namespace_count))?);
+    }
     let mut measurements = Vec::new();
     let result = runtime.block_on(measure(&server, &mut measurements));
     // Report partial results even after a failure, because they took minutes to collect.

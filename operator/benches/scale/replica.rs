@@ -30,6 +30,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct OperatorProcess {
     process: Child,
     webhook: SocketAddr,
+    pub(crate) identity: SocketAddr,
     admin: SocketAddr,
     /// The PEM-encoded serving certificate.
     certificate: String,
@@ -66,7 +67,7 @@ impl OperatorProcess {
             .env("KUBECONFIG", server.kubeconfig())
             .stdin(Stdio::null())
             .spawn()?;
-        let replica = Self { process, webhook, admin, certificate, _directory: directory };
+        let replica = Self { process, webhook, identity, admin, certificate, _directory: directory };
         eventually(STARTUP_TIMEOUT, "the operator is ready", async || {
             Ok(is_ready(admin).await.then_some(()))
         })
