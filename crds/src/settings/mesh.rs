@@ -241,14 +241,6 @@ impl MeshAccess {
         access
     }
 
-    /// Returns `true` if the rules let a caller reach `port` on a pod that runs as `account`. The mode
-    /// decides whether that answer is enforced.
-    pub fn allows(&self, caller_namespace: &str, caller_name: &str, account: &str, port: u16) -> bool {
-        let caller = Some((caller_namespace, caller_name));
-        self.decide(&MeshCall { caller, callee: ("", account), port, ..MeshCall::default() })
-            == MeshDecision::Allow
-    }
-
     /// Returns the sorted ports that pods running as this account open to every caller.
     pub fn open_ports(&self, namespace: &str, account: &str) -> Vec<u16> {
         let rules = self.open_rules((namespace, account));

@@ -1,6 +1,9 @@
 //! Prints a command's result as text, JSON or YAML.
 
-use std::io::{self, Write};
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -33,5 +36,17 @@ impl OutputArgs {
             OutputFormat::Json => writeln!(out, "{}", serde_json::to_string_pretty(result)?),
             OutputFormat::Yaml => write!(out, "{}", serde_yaml::to_string(result).map_err(io::Error::other)?),
         }
+    }
+}
+
+/// Lists the first few distinct names in order, and counts the others. Returns `None` if there are none.
+pub(super) fn format_names(names: impl IntoIterator<Item = impl Into<String>>) -> Option<String> {
+    const MAX_NAMES: usize = 5;
+    let names: BTreeSet<String> = names.into_iter().map(Into::into).collect();
+    let listed = names.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match names.len() {
+        0 => None,
+        1..=MAX_NAMES => Some(listed),
+        count => Some(format!("{listed} and {} more", count - MAX_NAMES)),
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crds::{
-    mesh::{Direction, EdgeKey, EdgeTransport, MeshReport},
-    settings::{MeshAccess, MeshMode},
+    mesh::{Direction, Edge, EdgeKey, EdgeTransport, MeshReport},
+    settings::{MeshAccess, MeshCall, MeshDecision, MeshMode, MeshRulePort},
 };
 
 use super::sanitize;
@@ -28,8 +28,10 @@ pub(crate) enum SidecarMesh {
 pub(crate) struct MeshSummary {
     /// The mode that the sidecar enforces.
     pub mode: MeshMode,
-    /// Describes the recent plaintext traffic, except that to ports in `open`.
+    /// Describes the recent plaintext traffic, unless the policy permits it.
     pub plaintext: Vec<String>,
+    /// Describes the plaintext connections that the sidecar recently rejected.
+    pub rejected: Vec<String>,
 }
 
 impl SidecarMesh {
@@ -41,28 +43,58 @@ impl SidecarMesh {
 
 impl MeshSummary {
     pub(crate) fn new(report: &MeshReport, access: &MeshAccess) -> Self {
-        let account = report.account.as_deref().and_then(|account| account.split_once('/'));
-        let open = access.open_ports("", account.map_or("", |(_, name)| name));
-        let edges = report.edges.iter().map(|edge| &edge.key);
-        let unexpected =
-            edges.filter(|edge| edge.direction == Direction::Outbound || !open.contains(&edge.port));
-        let plaintext: BTreeSet<String> = unexpected.filter_map(describe_plaintext).collect();
-        Self { mode: report.mode, plaintext: plaintext.into_iter().take(MAX_PLAINTEXT_CALLS).collect() }
+        let list = |keep: &dyn Fn(&Edge) -> bool| {
+            let calls: BTreeSet<String> =
+                report.edges.iter().filter(|edge| keep(edge)).map(|edge| describe(&edge.key)).collect();
+            calls.into_iter().take(MAX_PLAINTEXT_CALLS).collect()
+        };
+        Self {
+            mode: report.mode,
+            plaintext: list(&|edge| edge.key.transport.is_plaintext() && !is_permitted(edge, report, access)),
+            rejected: list(&|edge| edge.key.transport == EdgeTransport::Rejected),
+        }
     }
 }
 
-fn describe_plaintext(edge: &EdgeKey) -> Option<String> {
+/// Returns `true` if plaintext is expected on the edge even in Strict mode.
+fn is_permitted(Edge { key, stats }: &Edge, report: &MeshReport, access: &MeshAccess) -> bool {
+    if key.direction == Direction::Outbound {
+        // The port is skipped, or the address is not known to be in the mesh.
+        return key.transport == EdgeTransport::Plaintext
+            || key.service.is_empty()
+                && matches!(key.transport, EdgeTransport::Refused | EdgeTransport::Blocked);
+    }
+    // A Strict sidecar has closed the connections that it admitted under earlier rules.
+    if key.transport == EdgeTransport::Plaintext && report.mode == MeshMode::Strict {
+        return true;
+    }
+    let callee = report.account.as_deref().and_then(|account| account.split_once('/')).unwrap_or_default();
+    let is_admitted_by_sidecar = key.transport == EdgeTransport::Plaintext && stats.denied == 0;
+    let source = key.peer.parse().ok();
+    match access.decide(&MeshCall { source, callee, port: key.port, ..MeshCall::default() }) {
+        MeshDecision::Allow => true,
+        MeshDecision::Requests(_) => is_admitted_by_sidecar,
+        // Only the sidecar knows the ports' names, and the addresses that it has counted together.
+        MeshDecision::Deny => {
+            let mut ports =
+                access.allow.iter().filter(|rule| !rule.networks.is_empty()).flat_map(|rule| &rule.ports);
+            is_admitted_by_sidecar
+                && (source.is_none() || ports.any(|port| matches!(port, MeshRulePort::Name(_))))
+        }
+    }
+}
+
+fn describe(edge: &EdgeKey) -> String {
     let cause = match edge.transport {
-        EdgeTransport::Tls | EdgeTransport::NoBackend | EdgeTransport::Rejected => return None,
-        EdgeTransport::Plaintext => "the caller has no identity",
         EdgeTransport::Refused => "the server is not meshed",
         EdgeTransport::Blocked => "port 15472 is blocked",
         EdgeTransport::HandshakeFailed => "the handshake failed",
         EdgeTransport::ClusterIp => "its endpoints are unknown",
-        EdgeTransport::Bypassed => "bypasses the sidecar",
+        _ => "bypasses the sidecar",
     };
-    Some(sanitize(&match edge.direction {
-        Direction::Outbound => format!("call to {}:{} ({cause})", edge.service, edge.port),
+    let target = if edge.service.is_empty() { &edge.peer } else { &edge.service };
+    sanitize(&match edge.direction {
+        Direction::Outbound => format!("call to {target}:{} ({cause})", edge.port),
         Direction::Inbound => format!("connection from {} to port {}", edge.peer, edge.port),
-    }))
+    })
 }

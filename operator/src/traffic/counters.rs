@@ -74,6 +74,24 @@ impl TrafficCounters {
         self.latency.iter_mut().zip(other.latency).for_each(|(sum, count)| add(sum, count));
     }
 
+    /// Returns the HTTP requests that are not among those of `counted`.
+    pub(super) fn requests_beyond(&self, counted: &Self) -> Self {
+        let requests = self.requests.saturating_sub(counted.requests);
+        let share = requests as f64 / self.requests.max(1) as f64;
+        let methods = self.failed_methods.iter().map(|(method, count)| {
+            (method.clone(), count.saturating_sub(counted.failed_methods.get(method).copied().unwrap_or(0)))
+        });
+        Self {
+            requests,
+            failures: self.failures.saturating_sub(counted.failures).min(requests),
+            requests_per_second: self.requests_per_second.map(|rate| rate * share),
+            failed_methods: methods.filter(|(_, count)| *count > 0).collect(),
+            // The two sides measure different latencies, so their histograms cannot be subtracted.
+            latency: self.latency.map(|count| (count as f64 * share).round() as u64),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn calls(&self) -> u64 {
         self.requests.saturating_add(self.connections)
     }

@@ -2,21 +2,30 @@
 //!
 //! Both sidecars report a call over mutual TLS. The caller's report is preferred, because it names the
 //! workload and includes the calls that never arrived. The callee's report adds the denials of
-//! Permissive mode, and stands in for callers that did not report.
+//! Permissive mode and the requests inside relayed connections, and stands in for callers that did not report.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::IpAddr,
+};
 
 use crds::{
-    mesh::{Direction, EdgeKey, EdgeTransport},
+    mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport},
     settings::MeshMode,
 };
 use serde::Serialize;
 
-use super::{MeshSurvey, Peer, SurveyedPod, TrafficCounters, TrafficSummary, survey::parse_address};
+use super::{
+    MeshSurvey, Peer, SurveyedPod, TrafficCounters, TrafficSummary, survey::parse_address,
+    verdict::ObservedCall,
+};
 use crate::sidecars::sanitize;
 
+/// The lowest port that Linux assigns by default to a socket that asks for any.
+const MIN_RANDOM_PORT: u16 = 32768;
+
 /// The calls from one workload to one port of a Service, over one transport.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct MeshEdge {
     pub(crate) from: Peer,
@@ -29,12 +38,24 @@ pub(crate) struct MeshEdge {
     pub(crate) security: &'static str,
     /// `None` if that cannot be determined.
     pub(crate) fails_in_strict: Option<bool>,
+    /// Whether only rules with `requests` admit the caller.
+    #[serde(skip)]
+    pub(crate) is_limited_to_requests: bool,
+    /// Whether only the callee can tell which requests failed, and its report is missing.
+    #[serde(skip)]
+    pub(crate) lacks_request_counts: bool,
+    /// Whether the port is undeclared, and in the range that the kernel assigns.
+    #[serde(skip)]
+    pub(crate) has_random_port: bool,
+    /// The number of ports that [`fold_edges`](super::fold_edges) has combined.
+    #[serde(skip)]
+    pub(super) port_count: usize,
     #[serde(flatten)]
     pub(crate) traffic: TrafficSummary,
 }
 
 /// The properties of an edge that both of its sidecars know.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Link {
     service: Option<String>,
     port: u16,
@@ -42,6 +63,8 @@ struct Link {
     /// The accounts are empty without mutual TLS.
     caller_account: String,
     callee_account: String,
+    /// The called workload or address, if neither a Service nor an account identifies it.
+    callee: Option<Peer>,
 }
 
 #[derive(Default)]
@@ -54,7 +77,10 @@ struct LinkReports<'a> {
 #[derive(Default)]
 struct Observation<'a> {
     counters: TrafficCounters,
-    caller_pods: BTreeSet<String>,
+    caller_pods: Vec<&'a SurveyedPod>,
+    sources: BTreeSet<IpAddr>,
+    /// Whether a caller relayed connections without looking at their requests.
+    is_relayed: bool,
     /// The pods that reported the calls as inbound.
     callee_pods: Vec<&'a SurveyedPod>,
 }
@@ -62,8 +88,9 @@ struct Observation<'a> {
 struct EdgeMerger<'a> {
     survey: &'a MeshSurvey,
     links: BTreeMap<Link, LinkReports<'a>>,
-    /// The plaintext calls that their callers reported, as workload, Service and container port.
-    reported_plaintext: BTreeSet<(&'a Peer, String, u16)>,
+    /// The plaintext calls that their callers reported, by workload, Service or address, and container port.
+    reported_plaintext: BTreeMap<(&'a Peer, String, u16), BTreeSet<Link>>,
+    pods_by_address: HashMap<IpAddr, &'a SurveyedPod>,
     pods_by_account: HashMap<&'a str, Vec<&'a SurveyedPod>>,
 }
 
@@ -77,7 +104,9 @@ pub(crate) fn merge_edges(survey: &MeshSurvey) -> Vec<MeshEdge> {
             for edge in report.edges.iter().filter(|edge| edge.key.direction == direction) {
                 let observation = match (direction, edge.key.transport) {
                     (Direction::Outbound, _) => Some(merger.observe_outbound(pod, &edge.key)),
-                    (_, EdgeTransport::Bypassed) => merger.observe_inbound_plaintext(pod, &edge.key),
+                    (_, EdgeTransport::Bypassed | EdgeTransport::Plaintext | EdgeTransport::Rejected) => {
+                        merger.observe_inbound_plaintext(pod, &edge.key)
+                    }
                     _ => Some(merger.observe_inbound_tunnel(pod, &edge.key)),
                 };
                 if let Some(observation) = observation {
@@ -106,6 +135,14 @@ pub(crate) fn summarize_services(edges: &[MeshEdge]) -> BTreeMap<&str, TrafficSu
 }
 
 impl MeshEdge {
+    pub(crate) fn format_port(&self) -> String {
+        match (self.port_count, self.port) {
+            (1, 0) => "other".to_owned(),
+            (1, port) => port.to_string(),
+            (count, _) => format!("{count} random"),
+        }
+    }
+
     pub(crate) fn format_strict_outcome(&self) -> &'static str {
         match self.fails_in_strict {
             Some(true) => "fails",
@@ -120,32 +157,51 @@ impl Link {
         let [caller_account, callee_account] = accounts
             .map(|account| if transport == EdgeTransport::Tls { sanitize(account) } else { String::new() });
         let service = (!service.is_empty()).then(|| sanitize(service));
-        Self { service, port, transport, caller_account, callee_account }
+        Self { service, port, transport, caller_account, callee_account, callee: None }
     }
 }
 
 impl<'a> EdgeMerger<'a> {
     fn new(survey: &'a MeshSurvey) -> Self {
         let mut pods_by_account = HashMap::<_, Vec<_>>::new();
-        for pod in survey.pods.iter().filter(|pod| pod.capture.is_some() && !pod.ips.is_empty()) {
+        for pod in survey.pods.iter().filter(|pod| pod.mesh.capture.is_some() && !pod.ips.is_empty()) {
             pods_by_account.entry(pod.account()).or_default().push(pod);
         }
-        Self { survey, links: BTreeMap::new(), reported_plaintext: BTreeSet::new(), pods_by_account }
+        let pods = survey.outside_callers.iter().chain(&survey.pods);
+        let pods_by_address = pods.flat_map(|pod| pod.ips.iter().map(move |ip| (*ip, pod))).collect();
+        Self {
+            survey,
+            links: BTreeMap::new(),
+            reported_plaintext: BTreeMap::new(),
+            pods_by_address,
+            pods_by_account,
+        }
     }
 
     fn observe_outbound(&mut self, pod: &'a SurveyedPod, key: &EdgeKey) -> &mut Observation<'a> {
         let port = match key.transport {
-            EdgeTransport::Bypassed | EdgeTransport::NoBackend => self.container_port(&key.service, key.port),
+            EdgeTransport::Bypassed | EdgeTransport::NoBackend | EdgeTransport::ClusterIp => {
+                self.container_port(&key.service, key.port)
+            }
             _ => None,
         };
         let port = port.unwrap_or(key.port);
-        if key.transport.is_plaintext() {
-            self.reported_plaintext.insert((&pod.workload, key.service.clone(), port));
+        let mut link = Link::new(&key.service, port, key.transport, [pod.account(), &key.peer]);
+        if key.service.is_empty() && key.transport != EdgeTransport::Tls {
+            link.callee = Some(self.name_address(&key.peer));
         }
-        let link = Link::new(&key.service, port, key.transport, [pod.account(), &key.peer]);
+        if key.transport.is_plaintext() {
+            let target = if key.service.is_empty() { &key.peer } else { &key.service };
+            self.reported_plaintext
+                .entry((&pod.workload, target.clone(), port))
+                .or_default()
+                .insert(link.clone());
+        }
         let observation =
             self.links.entry(link).or_default().by_caller.entry(pod.workload.clone()).or_default();
-        observation.caller_pods.insert(pod.name.clone());
+        observation.caller_pods.push(pod);
+        observation.sources.extend(pod.ips.first());
+        observation.is_relayed |= key.protocol == EdgeProtocol::Tcp;
         observation
     }
 
@@ -162,30 +218,46 @@ impl<'a> EdgeMerger<'a> {
         pod: &'a SurveyedPod,
         key: &EdgeKey,
     ) -> Option<&mut Observation<'a>> {
-        let served = pod.served_ports.iter().filter(|served| served.container_port == key.port);
-        let services: Vec<_> =
-            served.map(|served| format!("{}/{}", pod.namespace(), served.service)).collect();
+        let services = self.survey.port_services(pod, key.port);
         let address = parse_address(&key.peer);
-        let mut known_pods = self.survey.pods.iter().chain(&self.survey.outside_callers);
-        let caller = address.and_then(|ip| known_pods.clone().find(|pod| pod.ips.contains(&ip)));
-        let from = if let Some(caller) = caller {
-            let is_reported = |service: &String| {
-                self.reported_plaintext.contains(&(&caller.workload, service.clone(), key.port))
-            };
-            if services.iter().any(is_reported) {
-                return None;
+        let caller = address.and_then(|ip| self.pods_by_address.get(&ip).copied());
+        if let Some(caller) = caller {
+            let targets =
+                services.iter().map(|name| (*name).to_owned()).chain(pod.ips.iter().map(IpAddr::to_string));
+            let reported = targets
+                .filter_map(|target| self.reported_plaintext.get(&(&caller.workload, target, key.port)));
+            for link in reported.flatten() {
+                // A count replaces a sample, and only the callee knows that it rejected a connection.
+                match (link.transport, key.transport) {
+                    (EdgeTransport::Refused, EdgeTransport::Rejected) => {}
+                    (EdgeTransport::Bypassed, EdgeTransport::Plaintext) | (_, EdgeTransport::Rejected) => {
+                        self.links.get_mut(link)?.by_caller.remove(&caller.workload);
+                    }
+                    _ => return None,
+                }
             }
-            caller.workload.clone()
-        } else {
-            let neighbor = address.and_then(|ip| known_pods.find(|pod| pod.node_ip == Some(ip)));
-            let name = neighbor.map_or_else(|| sanitize(&key.peer), |pod| format!("node/{}", pod.node_name));
-            Peer { name, ..Peer::default() }
-        };
-        let link = Link::new(services.first().map_or("", String::as_str), key.port, key.transport, ["", ""]);
+        }
+        let mut link =
+            Link::new(services.first().copied().unwrap_or_default(), key.port, key.transport, ["", ""]);
+        link.callee = services.is_empty().then(|| pod.workload.clone());
+        let from = self.name_address(&key.peer);
         let observation = self.links.entry(link).or_default().by_caller.entry(from).or_default();
-        observation.caller_pods.extend(caller.map(|caller| caller.name.clone()));
+        observation.caller_pods.extend(caller);
+        observation.sources.extend(address);
         observation.callee_pods.push(pod);
         Some(observation)
+    }
+
+    /// Returns the workload or node that has an address, or else the address itself.
+    fn name_address(&self, text: &str) -> Peer {
+        let address = parse_address(text);
+        if let Some(pod) = address.and_then(|ip| self.pods_by_address.get(&ip)) {
+            return pod.workload.clone();
+        }
+        let mut pods = self.survey.pods.iter().chain(&self.survey.outside_callers);
+        let neighbor = address.and_then(|ip| pods.find(|pod| pod.node_ip == Some(ip)));
+        let name = neighbor.map_or_else(|| sanitize(text), |pod| format!("node/{}", pod.node_name));
+        Peer { name, ..Peer::default() }
     }
 
     fn container_port(&self, service: &str, service_port: u16) -> Option<u16> {
@@ -213,6 +285,10 @@ impl<'a> EdgeMerger<'a> {
         if by_caller.is_empty() || is_incomplete && inbound.counters.calls() > calls {
             return BTreeMap::from([(self.name_account(&link.caller_account), inbound)]);
         }
+        if inbound.counters.requests_per_second.is_some() {
+            self.count_relayed_requests(link, &mut by_caller, &inbound.counters);
+        }
+        let calls = by_caller.values().fold(0, |sum, seen| seen.counters.calls().saturating_add(sum));
         let rejected = by_caller.values().fold(0, |sum, seen| seen.counters.denied.saturating_add(sum));
         let mut calls = calls.saturating_sub(rejected);
         // Each pod that a call tries rejects it again, so the callers' count is preferred. Older sidecars have none.
@@ -220,6 +296,14 @@ impl<'a> EdgeMerger<'a> {
             0 => inbound.counters.denied,
             _ => inbound.counters.denied.saturating_sub(inbound.counters.failed_calls()).min(calls),
         };
+        // To its caller's sidecar, a request that a rule rejects looks like any other 403.
+        let failures = by_caller.values().fold(0, |sum, seen| seen.counters.failures.saturating_add(sum));
+        let mut unnoticed = inbound.counters.failures.saturating_sub(failures);
+        let is_enforced = inbound
+            .callee_pods
+            .iter()
+            .flat_map(|pod| &pod.report)
+            .any(|report| report.mode == MeshMode::Strict);
         // The rules treat the workloads of one account alike, so its denials are split by their share of calls.
         for Observation { counters, callee_pods, .. } in by_caller.values_mut() {
             let served = counters.calls().saturating_sub(counters.denied);
@@ -227,11 +311,43 @@ impl<'a> EdgeMerger<'a> {
             let share = share.and_then(|share| share.try_into().ok()).unwrap_or(denied).min(denied);
             // The callee also counts retries and the probes of a cache, which are not calls of the application.
             counters.denied = counters.denied.saturating_add(share.min(served));
+            if is_enforced {
+                let failed = share.min(unnoticed).min(counters.requests.saturating_sub(counters.failures));
+                counters.failures += failed;
+                unnoticed -= failed;
+            }
             denied -= share;
             calls = calls.saturating_sub(served);
             callee_pods.extend(&inbound.callee_pods);
         }
         by_caller
+    }
+
+    /// Replaces the connections that callers relayed with the requests that the callees found in them. The
+    /// callees cannot tell the workloads of one account apart, so several are listed as that account.
+    fn count_relayed_requests(
+        &self,
+        link: &Link,
+        by_caller: &mut BTreeMap<Peer, Observation<'a>>,
+        received: &TrafficCounters,
+    ) {
+        let mut sent = TrafficCounters::default();
+        by_caller.values().for_each(|seen| sent.add(&seen.counters));
+        let relayed: Vec<_> = by_caller.extract_if(.., |_, seen| seen.is_relayed).collect();
+        let from = match &relayed[..] {
+            [] => return,
+            [(only, _)] => only.clone(),
+            _ => self.name_account(&link.caller_account),
+        };
+        let Observation { counters, caller_pods, sources, .. } = by_caller.entry(from).or_default();
+        for (_, seen) in relayed {
+            counters.add(&seen.counters);
+            caller_pods.extend(seen.caller_pods);
+            sources.extend(seen.sources);
+        }
+        let opaque = received.connections.saturating_sub(received.failed_connections);
+        counters.connections = counters.connections.min(counters.failed_connections.saturating_add(opaque));
+        counters.add(&received.requests_beyond(&sent));
     }
 
     /// Returns the only meshed workload that runs as `account`, or else the account itself.
@@ -251,73 +367,69 @@ impl<'a> EdgeMerger<'a> {
     }
 
     fn build_edge(&self, link: &Link, from: Peer, observation: Observation<'a>) -> MeshEdge {
-        let Observation { mut counters, caller_pods, callee_pods: mut callees } = observation;
-        let is_seen_by_callee = !callees.is_empty();
-        if let Some(service) = link.service.as_ref().filter(|_| !is_seen_by_callee) {
-            callees = self.survey.service_pods(service);
-            callees.retain(|pod| link.callee_account.is_empty() || pod.account() == link.callee_account);
-            if link.transport == EdgeTransport::Refused && callees.iter().any(|pod| pod.capture.is_none()) {
-                callees.retain(|pod| pod.capture.is_none());
-            }
-        }
+        let Observation { mut counters, caller_pods, sources, is_relayed, callee_pods } = observation;
+        let is_seen_by_callee = !callee_pods.is_empty();
+        let mut callees = if is_seen_by_callee { callee_pods } else { self.find_callees(link) };
+        callees.dedup_by(|left, right| std::ptr::eq(*left, *right));
         let mut to: BTreeSet<Peer> = callees.iter().map(|pod| pod.workload.clone()).collect();
+        to.extend(link.callee.clone());
         if to.is_empty() && !link.callee_account.is_empty() {
             to.insert(self.name_account(&link.callee_account));
+            callees.extend(self.pods_by_account.get(link.callee_account.as_str()).into_iter().flatten());
         }
-        // Only the callee counts the denials of Permissive mode. Without its report, they follow from its rules.
-        let serves_despite_denial = |pod: &&SurveyedPod| {
-            pod.report.is_none()
-                && pod.access().is_some_and(|access| access.mode == MeshMode::Permissive)
-                && is_denied(link, pod) == Some(true)
+        let call = ObservedCall {
+            transport: link.transport,
+            identity: link.caller_account.split_once('/'),
+            service: link.service.as_deref(),
+            port: link.port,
+            sources: &sources,
+            callers: &caller_pods,
+            callees: &callees,
+            is_seen_by_callee,
         };
-        if !callees.is_empty() && callees.iter().all(serves_despite_denial) {
+        if call.has_unreported_denials() {
             counters.denied = counters.calls();
         }
-        let fails_in_strict = match link.transport {
-            // The current rules are more accurate than the denials, which can predate them.
-            EdgeTransport::Tls => any_callee(&callees, |pod| is_denied(link, pod))
-                .or((is_seen_by_callee || counters.denied > 0).then_some(counters.denied > 0)),
-            EdgeTransport::Bypassed => any_callee(&callees, |pod| is_filtered(&from, link.port, pod)),
-            _ => Some(true),
+        let declares_port = |pod: &&SurveyedPod| {
+            pod.port_names.iter().any(|(_, port)| *port == link.port)
+                || !self.survey.port_services(pod, link.port).is_empty()
         };
         MeshEdge {
             from,
-            from_pods: caller_pods,
+            from_pods: caller_pods.iter().map(|pod| pod.name.clone()).collect(),
             to,
             service: link.service.clone(),
             port: link.port,
             transport: link.transport,
             security: describe_transport(link.transport),
-            fails_in_strict,
+            fails_in_strict: call.fails_in_strict(&counters),
+            is_limited_to_requests: call.is_limited_to_requests(),
+            lacks_request_counts: (is_relayed || call.is_limited_to_requests())
+                && link.transport == EdgeTransport::Tls
+                && callees.iter().all(|pod| pod.report.is_none()),
+            has_random_port: link.port >= MIN_RANDOM_PORT && !callees.iter().any(declares_port),
+            port_count: 1,
             traffic: counters.summarize(),
         }
     }
-}
 
-/// Returns whether `test` holds for any pod, or `None` if that depends on something unknown.
-fn any_callee(pods: &[&SurveyedPod], test: impl Fn(&SurveyedPod) -> Option<bool>) -> Option<bool> {
-    let results: BTreeSet<Option<bool>> = pods.iter().map(|pod| test(pod)).collect();
-    if results.contains(&Some(true)) { Some(true) } else { results.first().copied().flatten() }
-}
-
-fn is_denied(link: &Link, callee: &SurveyedPod) -> Option<bool> {
-    if callee.capture.is_none() {
-        return Some(false);
+    /// Returns the pods that may have received calls which none of them reported.
+    fn find_callees(&self, link: &Link) -> Vec<&'a SurveyedPod> {
+        let Some(service) = &link.service else {
+            return self
+                .survey
+                .pods
+                .iter()
+                .filter(|pod| link.callee.as_ref() == Some(&pod.workload))
+                .collect();
+        };
+        let mut callees = self.survey.service_pods(service);
+        callees.retain(|pod| link.callee_account.is_empty() || pod.account() == link.callee_account);
+        if link.transport == EdgeTransport::Refused && callees.iter().any(|pod| pod.mesh.capture.is_none()) {
+            callees.retain(|pod| pod.mesh.capture.is_none());
+        }
+        callees
     }
-    let (namespace, name) = link.caller_account.split_once('/')?;
-    Some(!callee.access()?.allows(namespace, name, callee.account_name(), link.port))
-}
-
-/// Returns whether the callee's filter would reset a plaintext connection in Strict mode.
-fn is_filtered(from: &Peer, port: u16, callee: &SurveyedPod) -> Option<bool> {
-    if !callee.capture.is_some_and(|capture| capture.redirects())
-        || callee.access()?.open_ports("", callee.account_name()).contains(&port)
-    {
-        return Some(false);
-    }
-    // Strict mode rewrites probes, but the kubelet and NodePort traffic can have the same address.
-    let may_be_probe = from.account.is_none() && callee.probed_ports.contains(&port);
-    (!may_be_probe).then_some(true)
 }
 
 fn describe_transport(transport: EdgeTransport) -> &'static str {

@@ -1,12 +1,14 @@
 //! The properties of a pod that are needed to interpret the mesh's reports.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use crds::{
+    config::Transport,
     mesh::{MeshCapture, MeshReport, SERVED_PORTS_ENV_VAR, ServedPort},
     names::{SIDECAR_CONTAINER, annotations},
-    policy::SidecarPolicy,
-    settings::MeshAccess,
+    policy::{MeshSpec, SidecarPolicy},
+    settings::{MeshAccess, MeshAllowRule, MeshCall, MeshDecision, MeshMode, names_account},
+    units::IpNetwork,
 };
 use k8s_openapi::{
     api::core::v1::{Container, Pod},
@@ -15,7 +17,7 @@ use k8s_openapi::{
 use kube::ResourceExt;
 use serde::Serialize;
 
-use crate::inject::{captured::BypassedHostname, mesh::PodMesh};
+use crate::inject::{captured::BypassedHostname, mesh::PodMesh, services::ServicePortInfo};
 
 /// One end of an edge.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -33,21 +35,26 @@ pub(crate) struct Peer {
 pub(crate) struct SurveyedPod {
     pub(crate) name: String,
     pub(crate) workload: Peer,
-    pub(super) labels: BTreeMap<String, String>,
+    pub(crate) labels: BTreeMap<String, String>,
     /// Empty for a pod on the host network, whose addresses are those of its node.
     pub(crate) ips: Vec<IpAddr>,
     pub(super) node_name: String,
     pub(super) node_ip: Option<IpAddr>,
-    /// `None` if the pod is not meshed.
-    pub(crate) capture: Option<MeshCapture>,
+    pub(crate) mesh: PodMesh,
+    /// Whether the pod declines a sidecar.
+    pub(crate) is_opted_out: bool,
+    /// The containers' TCP ports. The name can be empty.
+    pub(crate) port_names: Vec<(String, u16)>,
+    /// The container ports that have a `hostPort`.
+    pub(crate) host_ports: Vec<u16>,
     pub(super) served_ports: Vec<ServedPort>,
     /// The ports that the kubelet probes.
     pub(super) probed_ports: Vec<u16>,
     pub(crate) not_captured: Vec<BypassedHostname>,
-    /// Whether more calls bypass the sidecar than `not_captured` lists.
-    pub(crate) is_not_captured_truncated: bool,
-    pub(super) policy_name: Option<String>,
-    pub(super) policy: Option<Arc<SidecarPolicy>>,
+    pub(crate) policy_name: Option<String>,
+    pub(crate) policy: Option<Arc<SidecarPolicy>>,
+    /// Whether `policy` is a proposal whose rules differ from those by which the sidecar counts denials.
+    pub(super) has_unapplied_rules: bool,
     /// `None` if the sidecar was not queried or did not respond.
     pub(crate) report: Option<MeshReport>,
 }
@@ -63,7 +70,7 @@ impl Peer {
 }
 
 impl SurveyedPod {
-    pub(super) fn new(pod: Pod) -> Self {
+    pub(crate) fn new(pod: Pod) -> Self {
         let name = pod.name_any();
         let namespace = pod.namespace().unwrap_or_default();
         let workload = workload_name(&pod);
@@ -79,6 +86,10 @@ impl SurveyedPod {
         let served_ports = served_ports.and_then(|variable| variable.value.as_deref());
         let account = spec.service_account_name.as_deref().unwrap_or("default");
         let ips = status.pod_ips.into_iter().flatten().filter(|_| spec.host_network != Some(true));
+        let ports = containers().flat_map(|container| container.ports.iter().flatten());
+        let ports =
+            ports.filter(|port| Transport::from_protocol(port.protocol.as_deref()) == Some(Transport::Tcp));
+        let ports = ports.filter_map(|port| Some((port, u16::try_from(port.container_port).ok()?)));
         Self {
             name,
             workload: Peer { name: workload, account: Some(format!("{namespace}/{account}")), namespace },
@@ -86,13 +97,19 @@ impl SurveyedPod {
             ips: ips.filter_map(|entry| entry.ip.parse().ok()).collect(),
             node_name: spec.node_name.clone().unwrap_or_default(),
             node_ip: status.host_ip.and_then(|ip| ip.parse().ok()),
-            capture: mesh.capture,
+            mesh,
+            is_opted_out: annotations.get(annotations::INJECT).is_some_and(|value| value == "false"),
+            port_names: ports
+                .clone()
+                .map(|(port, number)| (port.name.clone().unwrap_or_default(), number))
+                .collect(),
+            host_ports: ports.filter_map(|(port, number)| port.host_port.and(Some(number))).collect(),
             served_ports: ServedPort::parse_list(served_ports.unwrap_or_default()),
             probed_ports: containers().flat_map(probed_ports).collect(),
             not_captured: not_captured.map(|text| BypassedHostname::parse_list(text)).unwrap_or_default(),
-            is_not_captured_truncated: mesh.truncated,
             policy_name: annotations.get(annotations::INJECTED_POLICY).cloned(),
             policy: None,
+            has_unapplied_rules: false,
             report: None,
         }
     }
@@ -106,13 +123,79 @@ impl SurveyedPod {
         self.workload.account.as_deref().unwrap_or_default()
     }
 
-    pub(super) fn account_name(&self) -> &str {
+    pub(crate) fn account_name(&self) -> &str {
         self.account().rsplit('/').next().unwrap_or_default()
     }
 
-    /// Returns the rules that protect the pod, or `None` if its policy could not be read.
-    pub(super) fn access(&self) -> Option<&MeshAccess> {
-        Some(&self.policy.as_ref()?.spec.mesh.as_ref()?.access)
+    /// Returns `true` if the sidecar can only sample the pod's plaintext connections.
+    pub(crate) fn is_sampled(&self) -> bool {
+        self.mesh.capture.is_some_and(|capture| capture != MeshCapture::Transparent)
+    }
+
+    /// Returns `true` if an older operator set up the pod's redirection.
+    pub(crate) fn has_old_capture(&self) -> bool {
+        matches!(self.mesh.capture, Some(MeshCapture::Redirect | MeshCapture::Filtered))
+    }
+
+    /// Returns `None` if the pod's policy could not be read.
+    pub(crate) fn mesh_spec(&self) -> Option<&MeshSpec> {
+        self.policy.as_ref()?.spec.mesh.as_ref()
+    }
+
+    pub(crate) fn access(&self) -> Option<&MeshAccess> {
+        Some(&self.mesh_spec()?.access)
+    }
+
+    /// Returns the rules in the form that the pod's sidecar understands.
+    pub(super) fn enforced_access(&self) -> Option<Cow<'_, MeshAccess>> {
+        let access = self.access()?;
+        Some(match self.has_old_capture() && access.needs_version_6() {
+            true => Cow::Owned(access.for_version_5(self.namespace())),
+            false => Cow::Borrowed(access),
+        })
+    }
+
+    pub(crate) fn is_strict(&self) -> bool {
+        self.access().is_some_and(|access| access.mode == MeshMode::Strict)
+    }
+
+    /// Returns the rules that name the pod's account in `to`.
+    pub(crate) fn allow_rules(&self) -> impl Iterator<Item = &MeshAllowRule> {
+        let rules = self.access().into_iter().flat_map(|access| &access.allow);
+        rules.filter(|rule| names_account(&rule.to, (self.namespace(), self.account_name())))
+    }
+
+    pub(super) fn admitted_networks(&self) -> impl Iterator<Item = &IpNetwork> {
+        self.allow_rules().flat_map(|rule| &rule.networks)
+    }
+
+    /// Returns `true` if the rules admit plaintext to `port` from at least one address.
+    pub(crate) fn admits_plaintext(&self, port: u16) -> bool {
+        let mut sources = self.admitted_networks().map(|network| Some(network.address())).chain([None]);
+        self.access().is_some_and(|access| {
+            sources
+                .any(|source| access.decide(&MeshCall { source, ..self.call_to(port) }) != MeshDecision::Deny)
+        })
+    }
+
+    /// Returns an anonymous call to one of the pod's ports.
+    pub(super) fn call_to(&self, port: u16) -> MeshCall<'_> {
+        let callee = (self.namespace(), self.account_name());
+        MeshCall { callee, port, port_names: &self.port_names, ..MeshCall::default() }
+    }
+
+    /// Returns `true` if `mesh.exclude` lists a Service, given as `NAMESPACE/NAME`.
+    pub(crate) fn excludes(&self, service: &str) -> bool {
+        let mut entries = self.mesh_spec().into_iter().flat_map(|mesh| &mesh.exclude);
+        entries.any(|entry| entry == service || service.split_once('/') == Some((self.namespace(), entry)))
+    }
+
+    /// Returns the container port behind a Service's TCP port.
+    pub(crate) fn target_port(&self, port: &ServicePortInfo) -> Option<u16> {
+        let named = self.port_names.iter().find(|(name, _)| port.target_port_name.as_ref() == Some(name));
+        port.target_port
+            .or(named.map(|(_, number)| *number))
+            .filter(|_| port.transport == Some(Transport::Tcp))
     }
 }
 

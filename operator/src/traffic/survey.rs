@@ -9,11 +9,15 @@ use std::{
 
 use crds::{
     mesh::{Direction, MeshReport},
+    names::KV_PEERS_PORT,
     policy::SidecarPolicy,
 };
 use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::Pod;
-use kube::{Api, Client, api::ListParams};
+use k8s_openapi::api::{
+    core::v1::{Pod, Service},
+    discovery::v1::EndpointSlice,
+};
+use kube::{Api, Client, ResourceExt, api::ListParams};
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -38,6 +42,12 @@ pub(crate) struct MeshSurvey {
     pub(super) outside_callers: Vec<SurveyedPod>,
     /// The Services by `NAMESPACE/NAME`.
     pub(crate) services: BTreeMap<String, Arc<ServiceInfo>>,
+    /// The Services that are called from outside the cluster, each with the setting that exposes it.
+    pub(crate) exposed_services: BTreeMap<String, &'static str>,
+    /// The Services without a usable endpoint. The caller's kernel refuses their calls, so nobody counts them.
+    pub(crate) empty_services: BTreeSet<String>,
+    /// The policies of each namespace, including the cluster policies that select it.
+    pub(crate) policies: BTreeMap<String, Vec<Arc<SidecarPolicy>>>,
     pub(crate) unreachable: Vec<UnreachablePod>,
 }
 
@@ -63,18 +73,79 @@ impl MeshSurvey {
         }
     }
 
-    pub(crate) fn meshed_namespaces(&self) -> BTreeSet<String> {
-        self.pods.iter().filter(|pod| pod.capture.is_some()).map(|pod| pod.namespace().to_owned()).collect()
+    /// Adds the Services of one namespace or of all. Call this after listing the pods, which stand in for the
+    /// endpoints if the user may not read EndpointSlices.
+    pub(crate) async fn list_services(
+        &mut self,
+        client: &Client,
+        namespace: Option<&str>,
+    ) -> Result<(), kube::Error> {
+        let (services, slices): (Api<Service>, Api<EndpointSlice>) = match namespace {
+            Some(namespace) => {
+                (Api::namespaced(client.clone(), namespace), Api::namespaced(client.clone(), namespace))
+            }
+            None => (Api::all(client.clone()), Api::all(client.clone())),
+        };
+        let services = services.list(&ListParams::default()).await?;
+        let slices = slices.list(&ListParams::default()).await.ok();
+        let served: Option<BTreeSet<String>> =
+            slices.map(|slices| slices.iter().filter_map(served_service).collect());
+        for service in services {
+            let name = format!("{}/{}", service.namespace().unwrap_or_default(), service.name_any());
+            self.add_service(&name, service);
+            let Some(info) = self.services.get(&name) else { continue };
+            let is_empty = match &served {
+                Some(served) => !served.contains(&name),
+                None => !info.selector.is_empty() && self.service_pods(&name).is_empty(),
+            };
+            if is_empty
+                && info.external_name.is_none()
+                && info.ports.iter().any(|port| port.number != KV_PEERS_PORT)
+            {
+                self.empty_services.insert(name);
+            }
+        }
+        Ok(())
     }
 
-    /// Gives each meshed pod of the namespace the policy that it was injected with.
+    /// Adds or replaces a Service, given as `NAMESPACE/NAME`.
+    pub(crate) fn add_service(&mut self, name: &str, service: Service) {
+        let exposure = service.spec.as_ref().and_then(|spec| match spec.type_.as_deref() {
+            Some("LoadBalancer") => Some("type LoadBalancer"),
+            Some("NodePort") => Some("type NodePort"),
+            _ => spec.external_ips.as_ref()?.first().and(Some("externalIPs")),
+        });
+        self.exposed_services.remove(name);
+        self.exposed_services.extend(exposure.map(|exposure| (name.to_owned(), exposure)));
+        self.services.extend(ServiceInfo::parse(service).map(|info| (name.to_owned(), Arc::new(info))));
+    }
+
+    pub(crate) fn meshed_namespaces(&self) -> BTreeSet<String> {
+        self.pods
+            .iter()
+            .filter(|pod| pod.mesh.capture.is_some())
+            .map(|pod| pod.namespace().to_owned())
+            .collect()
+    }
+
+    /// Gives each meshed pod of the namespace the policy that it was injected with. A second call replaces
+    /// the applied policies with proposed ones.
     pub(crate) fn set_policies(&mut self, namespace: &str, policies: &[Arc<SidecarPolicy>]) {
         let mut resolved = BTreeMap::new();
-        for pod in self.pods.iter_mut().filter(|pod| pod.capture.is_some() && pod.namespace() == namespace) {
+        for pod in
+            self.pods.iter_mut().filter(|pod| pod.mesh.capture.is_some() && pod.namespace() == namespace)
+        {
             let Some(name) = &pod.policy_name else { continue };
             let resolve = || resolve_recorded_policy(policies, namespace, name);
-            pod.policy = resolved.entry(name.clone()).or_insert_with(resolve).clone();
+            let policy = resolved.entry(name.clone()).or_insert_with(resolve).clone();
+            let applied = std::mem::replace(&mut pod.policy, policy);
+            let applied = applied.as_ref().and_then(|policy| policy.spec.mesh.as_ref());
+            pod.has_unapplied_rules =
+                applied.map(|mesh| &mesh.access).zip(pod.access()).is_some_and(|(old, new)| {
+                    (old.default, &old.allow, &old.open) != (new.default, &new.allow, &new.open)
+                });
         }
+        self.policies.insert(namespace.to_owned(), policies.to_vec());
     }
 
     /// Fetches the reports of the meshed pods that are selected and have started. `query` returns `None` for
@@ -90,7 +161,7 @@ impl MeshSurvey {
         let deadline = Instant::now() + time_limit;
         let mut queries = Vec::new();
         for (index, pod) in self.pods.iter().enumerate() {
-            if pod.capture.is_some() && !pod.ips.is_empty() && is_selected(pod) {
+            if pod.mesh.capture.is_some() && !pod.ips.is_empty() && is_selected(pod) {
                 let response = query(pod);
                 queries.push(async move { (index, await_report(response, deadline).await) });
             }
@@ -140,6 +211,50 @@ impl MeshSurvey {
         };
         self.pods.iter().filter(|pod| pod.namespace() == namespace && info.selects(&pod.labels)).collect()
     }
+
+    /// Returns the Services of a namespace, each as `NAMESPACE/NAME`.
+    pub(crate) fn services_in<'a>(
+        &'a self,
+        namespace: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a ServiceInfo)> + use<'a> {
+        let prefix = format!("{namespace}/");
+        let services = self.services.range(prefix.clone()..);
+        services
+            .take_while(move |(name, _)| name.starts_with(&prefix))
+            .map(|(name, info)| (name.as_str(), &**info))
+    }
+
+    /// Returns the Services that select a pod.
+    pub(crate) fn pod_services<'a>(
+        &'a self,
+        pod: &'a SurveyedPod,
+    ) -> impl Iterator<Item = (&'a str, &'a ServiceInfo)> {
+        self.services_in(pod.namespace()).filter(|(_, info)| info.selects(&pod.labels))
+    }
+
+    /// Returns the Services that lead to a port of a pod, starting with the one that outside callers are most
+    /// likely to use.
+    pub(super) fn port_services<'a>(&'a self, pod: &'a SurveyedPod, port: u16) -> Vec<&'a str> {
+        let mut services: Vec<_> = self.pod_services(pod).collect();
+        services.retain(|(name, info)| {
+            let mut served = pod.served_ports.iter().filter(|served| served.container_port == port);
+            info.ports.iter().any(|listed| pod.target_port(listed) == Some(port))
+                || served.any(|served| name.rsplit('/').next() == Some(&served.service))
+        });
+        services.sort_by_key(|(name, info)| (info.headless, !self.exposed_services.contains_key(*name)));
+        services.into_iter().map(|(name, _)| name).collect()
+    }
+}
+
+/// Returns the slice's Service as `NAMESPACE/NAME`, if the slice has an endpoint that takes connections.
+fn served_service(slice: &EndpointSlice) -> Option<String> {
+    slice.endpoints.iter().find(|endpoint| {
+        endpoint
+            .conditions
+            .as_ref()
+            .is_none_or(|state| state.ready != Some(false) || state.serving == Some(true))
+    })?;
+    Some(format!("{}/{}", slice.namespace()?, slice.labels().get("kubernetes.io/service-name")?))
 }
 
 /// Parses a caller's address. A dual-stack socket reports IPv4 callers as mapped IPv6 addresses.

@@ -61,6 +61,11 @@ pub(crate) fn bypassing(address: &str, port: u16) -> Value {
     inbound(address, "", fields)
 }
 
+/// Returns ten HTTP requests without an identity, which the sidecar counted with this `transport`.
+pub(crate) fn anonymous(address: &str, port: u16, transport: &str) -> Value {
+    inbound(address, "", json!({"service": "", "port": port, "transport": transport, "requests": 10}))
+}
+
 pub(crate) fn report(edges: &[Value]) -> MeshReport {
     serde_json::from_value(json!({"seconds": 60.0, "edges": edges})).unwrap()
 }

@@ -11,14 +11,14 @@ fn describe(survey: &MeshSurvey) -> Vec<String> {
             "{} > {}:{} {}, {} requests, {} denied, {}",
             edge.from.display_name(Some("shop")),
             to.join(","),
-            edge.port,
+            edge.format_port(),
             edge.security,
             edge.traffic.counters.requests,
             edge.traffic.counters.denied,
             edge.format_strict_outcome()
         )
     };
-    merge_edges(survey).iter().map(describe).collect()
+    fold_edges(&merge_edges(survey)).iter().map(describe).collect()
 }
 
 #[test]
@@ -171,4 +171,106 @@ async fn silent_sidecars_are_named_within_time_limit() {
     assert_eq!(started_at.elapsed().as_secs(), 10);
     let timed_out = survey.unreachable.iter().filter(|pod| pod.reason == "no response within 5 s");
     assert_eq!((timed_out.count(), survey.unreachable.len()), (32, 100));
+}
+
+#[test]
+fn counted_plaintext_replaces_callers_sample() {
+    for (transport, security) in [("Plaintext", "plain"), ("Rejected", "rejected")] {
+        let mut survey = MeshSurvey::default();
+        let sample =
+            outbound("cart", json!({"peer": "", "transport": "Bypassed", "protocol": "Tcp", "port": 80}));
+        survey.add_pod(pod("web", 1, "HostsFile"), Some(&[sample]));
+        survey.add_pod(pod("cart", 2, "Transparent"), Some(&[anonymous("10.0.0.1", 8080, transport)]));
+        survey.set_mesh(&json!({}));
+        assert_eq!(
+            describe(&survey),
+            [format!("deploy/web > deploy/cart:8080 {security}, 10 requests, 0 denied, fails")]
+        );
+        assert_eq!(summarize_services(&merge_edges(&survey))["shop/cart"].format_rate(), "0.2");
+    }
+}
+
+#[test]
+fn relayed_connections_show_callees_requests() {
+    for (balanced, success) in [(0, "0.00%"), (60, "75.00%")] {
+        let mut survey = MeshSurvey::default();
+        let sent = [
+            outbound("cart", json!({"protocol": "Tcp", "requests": 1})),
+            outbound("cart", json!({"requests": balanced})),
+        ];
+        survey.add_pod(pod("web", 1, "Transparent"), Some(&sent));
+        let received = inbound("shop/web", "cart", json!({"requests": balanced + 20, "failures": 20}));
+        survey.add_pod(pod("cart", 2, "Transparent"), Some(&[received]));
+        let [edge] = &merge_edges(&survey)[..] else { panic!("{:?}", describe(&survey)) };
+        assert_eq!(
+            (edge.traffic.format_success().as_str(), edge.traffic.counters.requests),
+            (success, balanced + 20)
+        );
+        survey.pods[1].report = None;
+        assert!(merge_edges(&survey)[0].lacks_request_counts && !edge.lacks_request_counts);
+    }
+}
+
+#[test]
+fn strict_outcome_follows_every_kind_of_rule() {
+    let tunnel = |fields| inbound("shop/web", "cart", fields);
+    let only_get = json!({"to": ["cart"], "from": ["*/*"], "requests": [{"method": "GET"}]});
+    let network = json!({"to": ["cart"], "networks": ["10.8.0.0/16"], "ports": ["health"]});
+    let to_pay =
+        |transport: &str| outbound("x", json!({"peer": "", "service": "pay/api", "transport": transport}));
+    for (rule, edge, expected) in [
+        (&json!({"to": ["other"], "from": ["*/*"]}), tunnel(json!({})), "fails"),
+        (&json!({"to": ["shop/cart"], "from": ["./*"]}), tunnel(json!({})), "works"),
+        (&json!({"to": ["cart"], "from": ["./*"]}), inbound("pay/web", "cart", json!({})), "fails"),
+        (&only_get, tunnel(json!({"requests": 2})), "works"),
+        (&only_get, tunnel(json!({"requests": 2, "denied": 1})), "fails"),
+        (&only_get, tunnel(json!({"protocol": "Tcp"})), "fails"),
+        (&network, anonymous("10.8.0.1", 8081, "Plaintext"), "works"),
+        (&network, anonymous("10.9.0.1", 8081, "Plaintext"), "fails"),
+        (&network, anonymous("10.8.0.1", 8080, "Plaintext"), "fails"),
+        (&network, to_pay("Plaintext"), "works"),
+        (&network, to_pay("Refused"), "works"),
+        (&network, to_pay("HandshakeFailed"), "fails"),
+    ] {
+        let mut survey = MeshSurvey::default();
+        survey.add_pod(pod("cart", 1, "Transparent"), Some(std::slice::from_ref(&edge)));
+        survey.set_mesh(&json!({"default": "Deny", "allow": [rule]}));
+        assert_eq!(merge_edges(&survey)[0].format_strict_outcome(), expected, "{rule} {edge}");
+    }
+}
+
+#[test]
+fn random_ports_and_outside_callers_are_folded() {
+    let mut survey = MeshSurvey::default();
+    let shuffle =
+        (40_000..40_050).map(|port| outbound("spark", json!({"service": "", "port": port, "requests": 1})));
+    let visitors = (1..=9).map(|host| anonymous(&format!("203.0.113.{host}"), 8080, "Plaintext"));
+    let unknown = outbound("", json!({"service": "", "peer": "10.9.9.9", "transport": "Refused"}));
+    survey.add_pod(
+        pod("spark", 1, "Transparent"),
+        Some(&Vec::from_iter(shuffle.chain(visitors).chain([unknown]))),
+    );
+    survey.set_mesh(&json!({}));
+    assert_eq!(
+        describe(&survey),
+        [
+            "9 addresses > deploy/spark:8080 plain, 90 requests, 0 denied, fails",
+            "deploy/spark > deploy/spark:50 random mTLS, 50 requests, 0 denied, works",
+            "deploy/spark > 10.9.9.9:8080 plain (refused), 0 requests, 0 denied, works",
+        ]
+    );
+}
+
+#[test]
+fn requests_that_callee_rejects_count_as_failed() {
+    let mut survey = MeshSurvey::default();
+    survey.add_pod(
+        pod("web", 1, "Transparent"),
+        Some(&[outbound("cart", json!({"requests": 10, "failures": 1}))]),
+    );
+    let received = inbound("shop/web", "cart", json!({"requests": 10, "failures": 5, "denied": 4}));
+    survey.add_pod(pod("cart", 2, "Transparent"), Some(&[received]));
+    survey.pods[1].report.as_mut().unwrap().mode = crds::settings::MeshMode::Strict;
+    let traffic = &merge_edges(&survey)[0].traffic;
+    assert_eq!((traffic.format_success().as_str(), traffic.counters.denied), ("50.00%", 4));
 }

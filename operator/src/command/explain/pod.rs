@@ -121,6 +121,7 @@ impl Printable for PodExplanation {
         if let Some(mesh) = &state.mesh {
             writeln!(out, "  mesh:           {mesh}")?;
             mesh.plaintext.iter().flatten().try_for_each(|call| writeln!(out, "  plaintext:      {call}"))?;
+            mesh.rejected.iter().try_for_each(|call| writeln!(out, "  rejected:       {call}"))?;
         }
         if !sidecar.captured.is_empty() {
             writeln!(out, "  captured:       {}", sidecar.captured.join(", "))?;

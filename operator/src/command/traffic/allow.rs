@@ -1,4 +1,6 @@
 //! `kubectl sidecar edges -o allow`: the narrowest rules that admit the calls seen.
+//!
+//! The patch replaces the whole list, so it repeats the existing rules that cannot be derived from the traffic.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,19 +9,29 @@ use std::{
 
 use crds::{
     mesh::EdgeTransport,
-    settings::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES},
+    settings::{MAX_ITEMS_PER_MESH_RULE, MAX_MESH_RULES, MeshAllowRule, MeshDefault},
     units::AccountPattern,
 };
 use serde_json::json;
 
 use super::{Selection, TrafficError, TrafficView};
-use crate::traffic::{MeshEdge, Peer};
+use crate::{
+    command::output::format_names,
+    inject::select::is_cluster_scoped,
+    traffic::{MeshEdge, Peer, fold_edges},
+};
 
 /// The calls to the pods of one namespace.
 #[derive(Default)]
 struct NamespaceCalls<'a> {
     /// The ports by called account and calling account.
     ports: BTreeMap<(&'a str, &'a str), BTreeSet<u16>>,
+    /// The existing rules with `networks` or `requests`.
+    kept: Vec<&'a MeshAllowRule>,
+    /// The other existing rules.
+    replaced: Vec<&'a MeshAllowRule>,
+    /// The accounts that would admit everyone if no rule named them any more.
+    restricted: BTreeSet<&'a str>,
     /// Calls that the user should review.
     remarks: BTreeSet<String>,
 }
@@ -36,26 +48,34 @@ pub(super) fn print_rules(view: &TrafficView, mut out: impl Write) -> Result<(),
             };
             let calls = namespaces.entry(namespace).or_default();
             let is_exact = |name: &&str| name.parse::<AccountPattern>().is_ok() && !name.ends_with('*');
-            if let Some(from) = edge.from.account.as_deref().filter(is_exact) {
+            if let Some(from) = edge.from.account.as_deref().filter(is_exact)
+                && !edge.is_limited_to_requests
+                && edge.transport != EdgeTransport::Rejected
+            {
                 let ports = calls.ports.entry((to, from)).or_default();
                 ports.insert(edge.port);
                 ports.extend(health_check_ports(view, edge, callee));
             }
-            let remark = match (edge.transport, edge.fails_in_strict) {
-                (EdgeTransport::Tls, Some(true)) => "is denied by the current rules, and admitted by these",
-                (EdgeTransport::Bypassed, None | Some(true)) => {
-                    "bypasses the mesh, so it needs a sidecar or `open`"
-                }
-                _ => continue,
-            };
-            let from = edge.from.display_name(Some(namespace));
-            calls.remarks.insert(format!("The call from {from} to {}:{} {remark}.", callee.name, edge.port));
         }
     }
     if namespaces.is_empty() {
         return Err(TrafficError::NoCalls);
     }
-    for (index, (namespace, calls)) in namespaces.iter().enumerate() {
+    let folded = fold_edges(&view.edges);
+    for (index, (namespace, calls)) in namespaces.iter_mut().enumerate() {
+        calls.add_existing_rules(view, namespace);
+        for edge in &folded {
+            for callee in edge.to.iter().filter(|peer| peer.namespace == *namespace && callees.contains(peer))
+            {
+                let from = edge.from.display_name(Some(namespace));
+                let call = format!("The call from {from} to {}:{}", callee.name, edge.format_port());
+                calls.remarks.extend(review(edge).map(|remark| format!("{call} {remark}.")));
+            }
+        }
+        let sampled = view.sampled_workloads().into_iter().filter(|peer| peer.namespace == *namespace);
+        if let Some(names) = format_names(sampled.map(|peer| &peer.name)) {
+            calls.remarks.insert(format!("Plaintext is only sampled in {names}, so callers can be missing."));
+        }
         if index > 0 {
             writeln!(out, "---")?;
         }
@@ -71,6 +91,26 @@ pub(super) fn print_rules(view: &TrafficView, mut out: impl Write) -> Result<(),
     Ok(())
 }
 
+/// Returns the reasons to review an edge, each as the end of a sentence.
+fn review(edge: &MeshEdge) -> impl Iterator<Item = &'static str> {
+    let access = match (edge.transport, edge.fails_in_strict) {
+        _ if edge.port == 0 => {
+            Some("stands for more callers and ports than a sidecar lists, and has no rule")
+        }
+        (_, Some(false)) => None,
+        (_, Some(true)) if edge.is_limited_to_requests => {
+            Some("does not always match `requests`, and these rules do not widen that")
+        }
+        (EdgeTransport::Tls, Some(true)) => Some("is denied by the current rules, and admitted by these"),
+        (EdgeTransport::Bypassed | EdgeTransport::Plaintext | EdgeTransport::Rejected, _) => Some(
+            "bypasses the mesh, so it needs `open`, `networks`, or a current sidecar with capture: Redirect",
+        ),
+        _ => None,
+    };
+    let port = "seems to use a random port: remove `ports` from its rule if so";
+    access.into_iter().chain(edge.has_random_port.then_some(port))
+}
+
 /// Returns the ports on which the edge's caller checks the health of `callee`. They differ from the edge's port
 /// if its listener sets `health.port`.
 fn health_check_ports(view: &TrafficView, edge: &MeshEdge, callee: &Peer) -> impl Iterator<Item = u16> {
@@ -83,10 +123,47 @@ fn health_check_ports(view: &TrafficView, edge: &MeshEdge, callee: &Peer) -> imp
         .map(|check| check.port)
 }
 
-impl NamespaceCalls<'_> {
+impl<'a> NamespaceCalls<'a> {
+    /// Reads the rules that the patch replaces: those of the namespace's own policies or, if none has a mesh,
+    /// those of the cluster policies.
+    fn add_existing_rules(&mut self, view: &'a TrafficView, namespace: &str) {
+        let Some(policies) = view.survey.policies.get(namespace) else {
+            self.remarks.insert("The current rules could not be read, so these may admit more.".to_owned());
+            return;
+        };
+        let (cluster, own): (Vec<_>, Vec<_>) = policies
+            .iter()
+            .filter(|policy| policy.spec.mesh.is_some())
+            .partition(|policy| is_cluster_scoped(policy));
+        let patched = if own.is_empty() { cluster } else { own };
+        if patched.len() > 1 {
+            self.remarks.insert("Several policies have a mesh, so divide these rules among them.".to_owned());
+        }
+        for access in patched.into_iter().flat_map(|policy| &policy.spec.mesh).map(|mesh| &mesh.access) {
+            for rule in &access.allow {
+                if !rule.networks.is_empty() || !rule.requests.is_empty() {
+                    self.kept.push(rule);
+                    continue;
+                }
+                self.replaced.push(rule);
+                if access.default == MeshDefault::Allow {
+                    self.restricted.extend(rule.to.iter().map(String::as_str));
+                }
+            }
+        }
+        self.restricted.retain(|account| self.ports.keys().all(|(to, _)| to != account));
+    }
+
     fn write_patch(&self, mut out: impl Write) -> io::Result<()> {
-        let rules = self.format_rules();
+        let mut rules = self.format_rules();
+        rules.extend(self.kept.iter().map(|rule| format!("    - {}    # unchanged\n", json!(rule))));
+        for to in Vec::from_iter(&self.restricted).chunks(MAX_ITEMS_PER_MESH_RULE as usize) {
+            rules.push(format!("    - to: {}    # stays restricted\n      from: []\n", json!(to)));
+        }
         self.remarks.iter().try_for_each(|remark| writeln!(out, "# {remark}"))?;
+        for rule in self.replaced.iter().filter(|_| !rules.is_empty()) {
+            writeln!(out, "# Replaces the rule {}", json!(rule))?;
+        }
         if rules.len() > MAX_MESH_RULES as usize {
             writeln!(out, "# A policy accepts only {MAX_MESH_RULES} rules, so combine some of these.")?;
         }

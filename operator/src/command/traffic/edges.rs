@@ -15,11 +15,11 @@ use crate::{
             connection::{self, Connection, ConnectionArgs},
             error::ClusterError,
         },
-        output::{OutputArgs, OutputFormat, Printable},
+        output::{OutputArgs, OutputFormat, Printable, format_names},
     },
     inject::captured::BypassedHostname,
     sidecars::sanitize,
-    traffic::{MeshEdge, Peer, UnreachablePod},
+    traffic::{MeshEdge, Peer, UnreachablePod, fold_edges},
 };
 
 const COLUMNS: [&str; 9] =
@@ -49,6 +49,7 @@ enum EdgesFormat {
 struct EdgeList<'a> {
     items: &'a [MeshEdge],
     not_captured: BTreeSet<UncapturedCall<'a>>,
+    sampled: BTreeSet<&'a Peer>,
     unreachable: &'a [UnreachablePod],
     #[serde(skip)]
     view: &'a TrafficView,
@@ -78,9 +79,9 @@ pub(super) async fn print_edges(
     args: &EdgesArgs,
     connection: &Connection,
     out: impl Write,
-    notes: impl Write,
+    mut notes: impl Write,
 ) -> Result<(), TrafficError> {
-    let view = TrafficView::fetch(&args.scope, connection, notes).await?;
+    let view = TrafficView::fetch(&args.scope, connection, &mut notes).await?;
     let format = match args.format {
         EdgesFormat::Text => view.require_meshed_pods().map(|()| OutputFormat::Text)?,
         EdgesFormat::Json => OutputFormat::Json,
@@ -92,10 +93,15 @@ pub(super) async fn print_edges(
     let list = EdgeList {
         items: &view.edges,
         not_captured: uncaptured_calls(&view),
+        sampled: view.sampled_workloads(),
         unreachable: &view.survey.unreachable,
         view: &view,
     };
-    Ok(OutputArgs { format }.print(&list, out)?)
+    OutputArgs { format }.print(&list, out)?;
+    if format == OutputFormat::Text {
+        view.write_caveats(notes)?;
+    }
+    Ok(())
 }
 
 fn uncaptured_calls(view: &TrafficView) -> BTreeSet<UncapturedCall<'_>> {
@@ -116,7 +122,7 @@ fn uncaptured_calls(view: &TrafficView) -> BTreeSet<UncapturedCall<'_>> {
                 });
             }
         }
-        if pod.is_not_captured_truncated {
+        if pod.mesh.truncated {
             let why =
                 "more Services bypass the sidecar than the pod records; use capture: Redirect".to_owned();
             calls.insert(UncapturedCall { from, name: "*".to_owned(), reason: "Truncated", why });
@@ -128,12 +134,14 @@ fn uncaptured_calls(view: &TrafficView) -> BTreeSet<UncapturedCall<'_>> {
 impl Printable for EdgeList<'_> {
     fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let home = self.view.home.as_deref();
-        let rows = self.items.iter().map(|edge| {
+        let rows = fold_edges(self.items).into_iter().map(|edge| {
             [
                 edge.from.display_name(home),
-                edge.to.iter().map(|peer| peer.display_name(home)).collect::<Vec<_>>().join(","),
+                format_names(edge.to.iter().map(|peer| peer.display_name(home)))
+                    .unwrap_or_default()
+                    .replace(", ", ","),
                 self.view.display_service(edge.service.as_deref().unwrap_or_default()).to_owned(),
-                edge.port.to_string(),
+                edge.format_port(),
                 edge.security.to_owned(),
                 edge.traffic.format_rate(),
                 edge.traffic.format_success(),

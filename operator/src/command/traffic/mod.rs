@@ -15,8 +15,7 @@ use std::{
 
 use clap::Args;
 use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::Service;
-use kube::{Api, ResourceExt, api::ListParams};
+use kube::Api;
 
 pub(super) use self::stat::format_latency;
 pub use self::{
@@ -31,8 +30,9 @@ use super::cluster::{
     target::Target,
 };
 use crate::{
-    index::{KubePolicySource, ServiceInfo},
-    traffic::{MeshEdge, MeshSurvey, SurveyedPod, merge_edges},
+    command::output::format_names,
+    index::KubePolicySource,
+    traffic::{MeshEdge, MeshSurvey, Peer, SurveyedPod, merge_edges},
     webhook::PolicySource,
 };
 
@@ -149,8 +149,50 @@ impl TrafficView {
         Ok(Self { home, scope, selection, survey, edges })
     }
 
+    /// Returns the selected workloads whose plaintext is sampled instead of counted.
+    fn sampled_workloads(&self) -> BTreeSet<&Peer> {
+        self.selected_meshed_pods().filter(|pod| pod.is_sampled()).map(|pod| &pod.workload).collect()
+    }
+
+    /// Returns the Services without endpoints whose calls would be part of the selection.
+    fn empty_services(&self) -> impl Iterator<Item = &str> {
+        let namespaces = self.survey.meshed_namespaces();
+        self.survey.empty_services.iter().map(String::as_str).filter(move |name| match &self.selection {
+            Selection::Service(service) => service == name,
+            _ => name.split_once('/').is_some_and(|(namespace, _)| namespaces.contains(namespace)),
+        })
+    }
+
+    /// Explains which calls a table can lack.
+    fn write_caveats(&self, mut notes: impl Write) -> io::Result<()> {
+        let home = self.home.as_deref();
+        if let Some(names) = format_names(self.sampled_workloads().iter().map(|peer| peer.display_name(home)))
+        {
+            writeln!(
+                notes,
+                "note: plaintext is only sampled in {names}, so short connections can be missing; new pods with \
+                 capture: Redirect count every call"
+            )?;
+        }
+        if let Some(names) = format_names(self.empty_services().map(|name| self.display_service(name))) {
+            writeln!(
+                notes,
+                "note: no endpoints are ready in Service {names}; refused connections are not counted"
+            )?;
+        }
+        let relayed = self.edges.iter().filter(|edge| edge.lacks_request_counts).flat_map(|edge| &edge.to);
+        if let Some(names) = format_names(relayed.map(|peer| peer.display_name(home))) {
+            writeln!(
+                notes,
+                "note: only {names} can tell whether the requests in these connections failed or were denied; use \
+                 -A to include those counts"
+            )?;
+        }
+        Ok(())
+    }
+
     fn selected_meshed_pods(&self) -> impl Iterator<Item = &SurveyedPod> {
-        self.survey.pods.iter().filter(|pod| pod.capture.is_some() && self.selection.includes(pod))
+        self.survey.pods.iter().filter(|pod| pod.mesh.capture.is_some() && self.selection.includes(pod))
     }
 
     /// Explains an empty table. For a script, an empty list is a valid result.
@@ -168,24 +210,19 @@ impl TrafficView {
 
 async fn list_objects(connection: &Connection, all_namespaces: bool) -> Result<MeshSurvey, ClusterError> {
     let Connection { client, namespace } = connection;
-    let (pods, services, scope) = match all_namespaces {
-        true => (Api::all(client.clone()), Api::<Service>::all(client.clone()), "all namespaces".to_owned()),
-        false => (
-            Api::namespaced(client.clone(), namespace),
-            Api::namespaced(client.clone(), namespace),
-            format!("namespace {namespace}"),
-        ),
+    let (pods, scope) = match all_namespaces {
+        true => (Api::all(client.clone()), "all namespaces".to_owned()),
+        false => (Api::namespaced(client.clone(), namespace), format!("namespace {namespace}")),
     };
     let mut survey = MeshSurvey::default();
     survey
         .list_pods(&pods)
         .await
         .map_err(|error| ClusterError::api(format!("list pods in {scope}"), error))?;
-    let services = services.list(&ListParams::default()).await;
-    for service in services.map_err(|error| ClusterError::api(format!("list Services in {scope}"), error))? {
-        let name = format!("{}/{}", service.namespace().unwrap_or_default(), service.name_any());
-        survey.services.extend(ServiceInfo::parse(service).map(|info| (name, Arc::new(info))));
-    }
+    survey
+        .list_services(client, (!all_namespaces).then_some(namespace))
+        .await
+        .map_err(|error| ClusterError::api(format!("list Services in {scope}"), error))?;
     Ok(survey)
 }
 

@@ -1,6 +1,9 @@
 //! `kubectl sidecar stat`: the traffic of each Service.
 
-use std::io::{self, Write};
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
 
 use clap::Args;
 use crds::names::KV_PEERS_PORT;
@@ -13,9 +16,9 @@ use crate::{
             connection::{self, Connection, ConnectionArgs},
             error::ClusterError,
         },
-        output::{OutputArgs, OutputFormat, Printable},
+        output::{OutputArgs, OutputFormat, Printable, format_names},
     },
-    traffic::{TrafficCounters, TrafficSummary, UnreachablePod, summarize_services},
+    traffic::{Peer, TrafficCounters, TrafficSummary, UnreachablePod, summarize_services},
 };
 
 const COLUMNS: [&str; 10] =
@@ -34,6 +37,7 @@ pub struct StatArgs {
 #[derive(Serialize)]
 struct StatList<'a> {
     items: Vec<ServiceStat<'a>>,
+    sampled: BTreeSet<&'a Peer>,
     unreachable: &'a [UnreachablePod],
 }
 
@@ -47,6 +51,7 @@ struct ServiceStat<'a> {
     /// The counts are `None` for a Service outside the listed namespaces.
     pods: Option<usize>,
     meshed_pods: Option<usize>,
+    has_endpoints: Option<bool>,
     #[serde(flatten)]
     traffic: TrafficSummary,
 }
@@ -65,9 +70,9 @@ pub(super) async fn print_stat(
     args: &StatArgs,
     connection: &Connection,
     out: impl Write,
-    notes: impl Write,
+    mut notes: impl Write,
 ) -> Result<(), TrafficError> {
-    let view = TrafficView::fetch(&args.scope, connection, notes).await?;
+    let view = TrafficView::fetch(&args.scope, connection, &mut notes).await?;
     if args.output.format == OutputFormat::Text {
         view.require_meshed_pods()?;
     }
@@ -83,11 +88,25 @@ pub(super) async fn print_stat(
             service,
             display_name: view.display_service(name),
             pods: pods.as_ref().map(Vec::len),
-            meshed_pods: pods.map(|pods| pods.iter().filter(|pod| pod.capture.is_some()).count()),
+            has_endpoints: pods.is_some().then(|| !view.survey.empty_services.contains(name)),
+            meshed_pods: pods.map(|pods| pods.iter().filter(|pod| pod.mesh.capture.is_some()).count()),
             traffic,
         }
     });
-    Ok(args.output.print(&StatList { items: items.collect(), unreachable: &view.survey.unreachable }, out)?)
+    let list = StatList {
+        items: items.collect(),
+        sampled: view.sampled_workloads(),
+        unreachable: &view.survey.unreachable,
+    };
+    args.output.print(&list, out)?;
+    if args.output.format == OutputFormat::Text {
+        view.write_caveats(&mut notes)?;
+        let callees = view.edges.iter().filter(|edge| edge.service.is_none()).flat_map(|edge| &edge.to);
+        if let Some(names) = format_names(callees.map(|peer| peer.display_name(view.home.as_deref()))) {
+            writeln!(notes, "note: some calls to {names} belong to no Service; see `kubectl sidecar edges`")?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the Services that are listed even without traffic. These exclude the key-value store's Service.
@@ -106,12 +125,15 @@ fn selected_services(view: &TrafficView) -> impl Iterator<Item = &str> {
 
 impl Printable for StatList<'_> {
     fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let rows =
-            self.items.iter().map(|ServiceStat { display_name, pods, meshed_pods, traffic, .. }| {
+        let rows = self.items.iter().map(
+            |ServiceStat { display_name, pods, meshed_pods, has_endpoints, traffic, .. }| {
                 [
                     (*display_name).to_owned(),
                     meshed_pods.zip(*pods).map(|(meshed, all)| format!("{meshed}/{all}")).unwrap_or_default(),
-                    traffic.format_success(),
+                    match (has_endpoints, traffic.success_rate) {
+                        (Some(false), None) => "no endpoints".to_owned(),
+                        _ => traffic.format_success(),
+                    },
                     traffic.format_rate(),
                     traffic.p50_seconds.map(format_latency).unwrap_or_default(),
                     traffic.p95_seconds.map(format_latency).unwrap_or_default(),
@@ -120,7 +142,8 @@ impl Printable for StatList<'_> {
                     traffic.counters.denied.to_string(),
                     traffic.format_failed_methods(),
                 ]
-            });
+            },
+        );
         write_table(out, COLUMNS, rows)
     }
 }

@@ -32,6 +32,12 @@ fn mock_response(path: &str, query: &str) -> (StatusCode, Value) {
             list(&[web, pod("voting", 2, "Redirect"), pod("db", 3, ""), pod("hidden", 4, "Redirect")])
         }
         "services" | "/api/v1/services" => list(&["db", "hidden", "voting", "web"].map(service)),
+        "endpointslices" => list(&["db", "hidden", "voting", "web"].map(|name| {
+            json!({
+                "metadata": {"namespace": "shop", "labels": {"kubernetes.io/service-name": name}},
+                "endpoints": [{"addresses": [], "conditions": {"ready": name != "hidden"}}],
+            })
+        })),
         "services/db" => service("db"),
         "deployments/voting" => {
             json!({"metadata": {}, "spec": {"selector": {"matchLabels": {"app": "voting"}}}})
@@ -80,15 +86,19 @@ async fn run_json(line: &str) -> Value {
 async fn stat_shows_failing_method() {
     let (out, notes) = run("stat").await.unwrap();
     let expected = "\
-SERVICE  MESHED  SUCCESS  RPS  P50    P95    P99    TCP  DENIED  FAILING METHODS
-db       0/1     100.00%  -    -      -      -      0    0       -
-hidden   1/1     -        -    -      -      -      0    0       -
-voting   1/1     85.00%   1.0  1.8ms  2.4ms  2.5ms  1    58      /Voting/VoteDoughnut (9)
-web      1/1     -        -    -      -      -      1    0       -
+SERVICE  MESHED  SUCCESS       RPS  P50    P95    P99    TCP  DENIED  FAILING METHODS
+db       0/1     100.00%       -    -      -      -      0    0       -
+hidden   1/1     no endpoints  -    -      -      -      0    0       -
+voting   1/1     85.00%        1.0  1.8ms  2.4ms  2.5ms  1    58      /Voting/VoteDoughnut (9)
+web      1/1     -             -    -      -      -      1    0       -
 ";
     assert_eq!(out, expected);
     assert!(
         notes.starts_with("warning: no report from shop/hidden-4: ") && notes.contains("localMetrics"),
+        "{notes}"
+    );
+    assert!(
+        notes.contains("plaintext is only sampled in deploy/hidden, deploy/voting, deploy/web"),
         "{notes}"
     );
     assert!(run("stat -A").await.unwrap().0.contains("\nshop/voting  1/1"));
@@ -191,4 +201,29 @@ fn allow_rules_admit_health_port_only_for_callers() {
     allow::print_rules(&view, &mut out).unwrap();
     let rules = parse_patch(&String::from_utf8(out).unwrap()).access.allow;
     assert_eq!(json!(rules), json!([{"to": ["cart"], "from": ["shop/web"], "ports": [8080, 8081]}]));
+}
+
+#[test]
+fn allow_rules_do_not_widen_existing_ones() {
+    let mut survey = MeshSurvey::default();
+    let received = [
+        inbound("shop/web", "cart", json!({"requests": 2, "denied": 1})),
+        anonymous("10.0.0.2", 8080, "Rejected"),
+    ];
+    survey.add_pod(pod("cart", 1, "Transparent"), Some(&received));
+    survey.add_pod(pod("stranger", 2, ""), None);
+    let requests = json!({"to": ["cart"], "from": ["./web"], "requests": [{"method": "GET"}]});
+    let networks = json!({"to": ["web"], "from": [], "networks": ["10.8.0.0/16"], "ports": ["http"]});
+    survey.set_mesh(&json!({"allow": [requests, networks, {"to": ["idle"], "from": ["./*"]}]}));
+    let edges = merge_edges(&survey);
+    let view =
+        TrafficView { home: None, scope: String::new(), selection: Selection::Everything, survey, edges };
+    let mut out = Vec::new();
+    allow::print_rules(&view, &mut out).unwrap();
+    let out = String::from_utf8(out).unwrap();
+    assert_eq!(
+        json!(parse_patch(&out).access.allow),
+        json!([requests, networks, {"to": ["idle"], "from": []}])
+    );
+    assert!(out.contains("does not always match `requests`") && out.contains("# Replaces the rule"), "{out}");
 }

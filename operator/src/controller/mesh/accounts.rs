@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use crds::{names, settings::MeshAccess};
+use crds::{
+    names,
+    settings::{MeshAccess, MeshDefault},
+};
 
 use crate::{
     controller::conditions::{ConditionStatus, ConditionUpdate},
@@ -26,9 +29,14 @@ pub(in crate::controller) fn unused_accounts_condition(
         None => (format!("{}/", policy.namespace), Vec::new()),
     };
     let servers = access.allow.iter().map(|rule| &rule.to).chain(access.open.iter().map(|rule| &rule.to));
-    let servers = servers.flatten().filter(|name| *name != "*");
     let callers = access.allow.iter().flat_map(|rule| &rule.from).map(ToString::to_string);
-    let mut unused: BTreeSet<String> = servers.map(|name| format!("{prefix}{name}")).chain(callers).collect();
+    let qualify = |account: String| match account.trim_start_matches("./") {
+        "*" | "*/*" => None,
+        name if name.contains('/') => Some(name.to_owned()),
+        name => Some(format!("{prefix}{name}")),
+    };
+    let mut unused: BTreeSet<String> =
+        servers.flatten().cloned().chain(callers).filter_map(qualify).collect();
     let mut accounts_by_namespace: HashMap<String, HashSet<String>> = HashMap::new();
     let mut is_in_use = |namespace: &str, name: &str| {
         let in_use = accounts_by_namespace.entry(namespace.to_owned()).or_insert_with(|| {
@@ -42,9 +50,10 @@ pub(in crate::controller) fn unused_accounts_condition(
         None => !selected.iter().any(|namespace| is_in_use(namespace, account)),
     });
     (!unused.is_empty()).then(|| {
+        let admitted = if access.default == MeshDefault::Deny { "nobody" } else { "every identity" };
         let message = format!(
             "mesh.allow or mesh.open names ServiceAccounts that no pod with a sidecar uses: {}. Correct any \
-             misspelled name, because an account that no rule names in `to` admits every identity",
+             misspelled name, because an account that no rule names in `to` admits {admitted}",
             Vec::from_iter(unused).join(", ")
         );
         ConditionUpdate::new(ConditionStatus::Unknown, ACCOUNT_NOT_IN_USE_REASON, message)

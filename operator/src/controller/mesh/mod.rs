@@ -3,6 +3,7 @@
 mod accounts;
 mod mutual_tls;
 mod propagation;
+mod protocols;
 #[cfg(test)]
 mod tests;
 
@@ -11,3 +12,4 @@ pub(super) use accounts::unused_accounts_condition;
 pub(crate) use mutual_tls::PERMISSIVE_MESSAGE;
 pub(super) use mutual_tls::report_mutual_tls;
 pub(super) use propagation::include_combined_sidecars;
+pub(super) use protocols::protocol_conflict_condition;

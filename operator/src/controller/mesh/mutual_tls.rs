@@ -1,15 +1,16 @@
-//! Computes the MutualTLS condition. It is True only if the mode is Strict, every pod has the filter that the
-//! policy describes, and every sidecar confirms that mode and has seen no plaintext.
+//! Computes the MutualTLS condition. It is True only if the mode is Strict, every pod rejects plaintext as
+//! the policy describes, and every sidecar confirms that mode and has seen no plaintext.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::Arc,
 };
 
 use crds::{
     mesh::MeshCapture,
     names::{self, annotations},
-    policy::{MeshSpec, SidecarPolicySpec},
+    policy::{CapturedName, MeshSpec, SidecarPolicySpec},
     settings::MeshMode,
 };
 
@@ -21,7 +22,7 @@ use crate::{
     index::{ConfigSyncState, EffectiveMesh, Index, ObjectKey, PodInfo},
     inject::{
         captured::BypassedHostname,
-        mesh::{PodMesh, desired_capture, extra_plaintext_fields},
+        mesh::{PodMesh, desired_capture, extra_plaintext_fields, select_services},
     },
     sidecars::{OLD_SIDECAR_PROBLEM, SidecarMesh},
 };
@@ -41,8 +42,11 @@ struct MeshPod {
     mesh: PodMesh,
     /// The merged mesh of all the pod's policies.
     effective: Arc<EffectiveMesh>,
-    /// Whether a new pod would get the filter.
-    expects_filter: bool,
+    /// Whether a new pod would get redirect rules.
+    expects_redirect: bool,
+    /// The listeners that capture a Service, and send its calls to `dns` or `addresses` backends.
+    direct_listeners: Arc<[String]>,
+    address: Option<IpAddr>,
     sync_state: ConfigSyncState,
     report: Option<SidecarMesh>,
 }
@@ -67,14 +71,16 @@ pub(in crate::controller) fn report_mutual_tls(
     }
     let are_all_strict =
         !pods.is_empty() && pods.iter().all(|pod| pod.effective.spec.access.mode == MeshMode::Strict);
+    let unmeshed_services = describe_unmeshed_services(policy, mesh, &pods, index);
     let update = match mesh.access.mode {
-        MeshMode::Permissive if !are_all_strict => permissive_condition(&pods),
+        MeshMode::Permissive if !are_all_strict => permissive_condition(&pods, unmeshed_services),
         MeshMode::Permissive | MeshMode::Strict => {
             let gaps = [
-                ("RefNotPermitted", describe_unexported_namespaces(policy, mesh, index)),
+                ("RefNotPermitted", describe_unexported_namespaces(policy, mesh, &pods, index)),
                 ("Overridden", describe_overridden_pods(policy, mesh, &pods)),
+                ("PodsNotMeshed", unmeshed_services),
             ];
-            strict_condition(&pods, gaps)
+            strict_condition(&policy.namespace, &pods, gaps)
         }
     };
     let is_bypassable = update.status == ConditionStatus::False || update.reason == HOSTS_FILE_REASON;
@@ -104,6 +110,7 @@ fn collect_pods(policy: &ObjectKey, spec: &SidecarPolicySpec, index: &Index) -> 
         let desired = index.desired_config(key).filter(|_| is_written);
         let reports =
             index.sidecar_reports.get(key).filter(|reports| Some(&reports.desired) == desired.as_ref());
+        let direct_listeners = find_direct_listeners(spec);
         let injected = by_policy.injected_pods(&key.name).filter(|pod| !pod.terminating);
         for info in injected.chain(by_policy.matched_pods(&key.name)) {
             let status = reports.as_ref().and_then(|reports| reports.by_pod.get(&info.uid));
@@ -111,7 +118,9 @@ fn collect_pods(policy: &ObjectKey, spec: &SidecarPolicySpec, index: &Index) -> 
                 info: Arc::clone(info),
                 mesh: PodMesh::from_annotations(&info.annotations),
                 effective: Arc::clone(&effective),
-                expects_filter: desired_capture(spec) == Some(MeshCapture::Filtered),
+                expects_redirect: desired_capture(spec) == Some(MeshCapture::Transparent),
+                direct_listeners: Arc::clone(&direct_listeners),
+                address: status.and_then(|status| status.address),
                 sync_state: status.map_or(ConfigSyncState::Pending, |status| status.state.clone()),
                 report: status.and_then(|status| status.mesh.clone()),
             };
@@ -134,7 +143,29 @@ fn collect_pods(policy: &ObjectKey, spec: &SidecarPolicySpec, index: &Index) -> 
     pods.into_values().collect()
 }
 
+fn find_direct_listeners(spec: &SidecarPolicySpec) -> Arc<[String]> {
+    let direct = spec.listeners().filter(|listener| {
+        !listener.is_udp()
+            && listener.backends.iter().copied().flatten().any(|backend| backend.service.is_none())
+            && spec.capturing_listeners().any(|capturing| {
+                capturing.listener == listener.name && matches!(capturing.name, CapturedName::Service(_))
+            })
+    });
+    direct.map(|listener| listener.name.to_owned()).collect()
+}
+
 fn removed_mesh_condition(pods: &[MeshPod]) -> Option<ConditionUpdate> {
+    let is_strict =
+        |pod: &MeshPod| pod.is_transparent() && pod.effective.spec.access.mode == MeshMode::Strict;
+    if let Some((count, pod)) = find_pods(pods, is_strict) {
+        let message = format!(
+            "the mesh was removed, but {} still in Strict mode, which rejects the calls of new pods: set `mesh: {{}}` \
+             first, or restart them, for example pod {}",
+            pluralize(count, "pod is", "pods are"),
+            pod.info.name
+        );
+        return Some(ConditionUpdate::new(ConditionStatus::False, "MeshRemoved", message));
+    }
     let (count, pod) = find_pods(pods, |pod| pod.mesh.capture.is_some())?;
     let mut message = format!(
         "the mesh was removed, but {} still meshed, in Permissive mode and without rules: restart them, for \
@@ -152,8 +183,17 @@ fn removed_mesh_condition(pods: &[MeshPod]) -> Option<ConditionUpdate> {
     Some(ConditionUpdate::new(ConditionStatus::False, "MeshRemoved", message))
 }
 
-fn permissive_condition(pods: &[MeshPod]) -> ConditionUpdate {
-    let details = [describe_old_sidecars(pods), describe_unmeshed_pods(pods), describe_plaintext(pods)];
+fn permissive_condition(pods: &[MeshPod], unmeshed_services: Option<String>) -> ConditionUpdate {
+    let details = [
+        describe_leftover_filters(pods),
+        describe_old_sidecars(pods),
+        describe_unmeshed_pods(pods),
+        unmeshed_services,
+        describe_exempt_containers(pods),
+        describe_outside_pods(pods),
+        describe_plaintext(pods),
+        describe_sampling(pods),
+    ];
     let sentences =
         [Some(PERMISSIVE_MESSAGE.to_owned())].into_iter().chain(details).chain([describe_bypasses(pods)]);
     ConditionUpdate::new(
@@ -164,17 +204,50 @@ fn permissive_condition(pods: &[MeshPod]) -> ConditionUpdate {
 }
 
 /// Describes the listed namespaces whose Services are called directly.
-fn describe_unexported_namespaces(policy: &ObjectKey, mesh: &MeshSpec, index: &Index) -> Option<String> {
+fn describe_unexported_namespaces(
+    policy: &ObjectKey,
+    mesh: &MeshSpec,
+    pods: &[MeshPod],
+    index: &Index,
+) -> Option<String> {
     let is_unexported = |other: &&String| {
         **other != policy.namespace && !index.allows_service_access(other, &policy.namespace)
     };
     let other = mesh.namespaces.iter().find(is_unexported)?;
-    Some(format!("calls to namespace {other} are plaintext, because it does not export its Services"))
+    let scope = if pods.iter().all(MeshPod::is_transparent) { "the unmeshed pods of " } else { "" };
+    Some(format!("calls to {scope}namespace {other} are plaintext, because it does not export its Services"))
+}
+
+/// Describes the mesh's Services that have pods outside the mesh, whichever policy those have.
+fn describe_unmeshed_services(
+    policy: &ObjectKey,
+    mesh: &MeshSpec,
+    pods: &[MeshPod],
+    index: &Index,
+) -> Option<String> {
+    let owners = mesh.namespaces.iter().chain([&policy.namespace]);
+    let unmeshed: BTreeMap<_, _> =
+        owners.map(|owner| (owner, index.services_with_unmeshed_pods(owner))).collect();
+    let mut members = select_services(&pods.first()?.effective.spec, &policy.namespace, index);
+    members
+        .retain(|member| unmeshed.get(&member.namespace).is_some_and(|names| names.contains(&member.name)));
+    let names: Vec<String> = members
+        .iter()
+        .take(MAX_LISTED_CALLS)
+        .map(|member| format!("{}/{}", member.namespace, member.name))
+        .collect();
+    (!names.is_empty()).then(|| format!(
+        "{} unmeshed pods, which accept plaintext and which Strict mode does not call: {}. Mesh them, with \
+         `combine: true` in this policy if another one selects them, or use mesh.exclude",
+        pluralize(members.len(), "Service has", "Services have"),
+        names.join(", ")
+    ))
 }
 
 /// Describes a meshed pod that runs without `policy`, or in which a policy with higher precedence permits
 /// plaintext that the Strict `mesh` does not.
 fn describe_overridden_pods(policy: &ObjectKey, mesh: &MeshSpec, pods: &[MeshPod]) -> Option<String> {
+    let mesh = &MeshSpec { access: mesh.access.for_namespace(&policy.namespace), ..mesh.clone() };
     pods.iter().filter(|pod| pod.mesh.capture.is_some()).find_map(|pod| {
         let name = &pod.info.name;
         if !names::is_part_of_combined_policy(&policy.name, pod.info.injected_policy()?) {
@@ -192,7 +265,11 @@ fn describe_overridden_pods(policy: &ObjectKey, mesh: &MeshSpec, pods: &[MeshPod
 }
 
 /// `gaps` holds the reason and the description of each problem that the pods' reports do not show.
-fn strict_condition(pods: &[MeshPod], gaps: [(&'static str, Option<String>); 2]) -> ConditionUpdate {
+fn strict_condition(
+    namespace: &str,
+    pods: &[MeshPod],
+    gaps: [(&'static str, Option<String>); 3],
+) -> ConditionUpdate {
     use ConditionStatus::{False, True, Unknown};
     if pods.is_empty() && gaps.iter().all(|(_, text)| text.is_none()) {
         return ConditionUpdate::new(Unknown, NO_PODS_REASON, "no pod uses the mesh");
@@ -200,10 +277,13 @@ fn strict_condition(pods: &[MeshPod], gaps: [(&'static str, Option<String>); 2])
     let findings = [
         (False, "SidecarTooOld", describe_old_sidecars(pods)),
         (False, "PodsNotMeshed", describe_unmeshed_pods(pods)),
-        (False, "FilterOutdated", describe_outdated_filters(pods)),
+        (False, "FilterOutdated", describe_outdated_filters(namespace, pods)),
+        (False, "SidecarBypassed", describe_exempt_containers(pods)),
+        (False, "OutsideClusterNetworks", describe_outside_pods(pods)),
         (False, PLAINTEXT_SEEN_REASON, describe_plaintext(pods)),
         (Unknown, HOSTS_FILE_REASON, describe_hosts_file(pods)),
         (Unknown, HOSTS_FILE_REASON, describe_bypasses(pods)),
+        (Unknown, "ListenerNotMeshed", describe_untunneled_listeners(pods)),
         (Unknown, "Unreachable", describe_unreachable(pods)),
         (Unknown, PENDING_REASON, describe_unconfirmed(pods)),
     ];
@@ -214,6 +294,12 @@ fn strict_condition(pods: &[MeshPod], gaps: [(&'static str, Option<String>); 2])
         let sentences: Vec<&str> = findings.iter().map(|(_, _, text)| text.as_str()).collect();
         return ConditionUpdate::new(*status, reason, sentences.join(". "));
     }
+    let sentences = [Some(describe_strict_mesh(pods)), describe_rejections(pods), describe_sampling(pods)];
+    ConditionUpdate::new(True, "Strict", sentences.into_iter().flatten().collect::<Vec<_>>().join(". "))
+}
+
+/// States the guarantee, and the exceptions that the policies make.
+fn describe_strict_mesh(pods: &[MeshPod]) -> String {
     let mut message = "every pod of the mesh requires mutual TLS for TCP".to_owned();
     let mut meshes: Vec<&MeshSpec> = pods.iter().map(|pod| &pod.effective.spec).collect();
     meshes.dedup_by(|one, other| std::ptr::eq(*one, *other));
@@ -223,15 +309,33 @@ fn strict_condition(pods: &[MeshPod], gaps: [(&'static str, Option<String>); 2])
         let accounts = if rule.to.is_empty() { "all accounts".to_owned() } else { rule.to.join(", ") };
         format!("{} of {accounts}", ports.join(", "))
     });
-    for (label, items) in [("Open ports", open.collect::<BTreeSet<_>>()), ("Excluded Services", excluded)] {
+    let networks = meshes.iter().flat_map(|mesh| &mesh.access.allow).flat_map(|rule| &rule.networks);
+    for (label, items) in [
+        ("Open ports", open.collect::<BTreeSet<_>>()),
+        ("Networks that may send plaintext", networks.map(ToString::to_string).collect()),
+        ("Excluded Services", excluded),
+        ("Skipped ports", pods.iter().flat_map(|pod| &pod.mesh.skip_ports).map(u16::to_string).collect()),
+        (
+            "Skipped networks",
+            pods.iter().flat_map(|pod| &pod.mesh.skip_networks).map(ToString::to_string).collect(),
+        ),
+        (
+            "Listeners that use it only if the backend is a meshed pod",
+            pods.iter().flat_map(|pod| pod.direct_listeners.iter()).cloned().collect(),
+        ),
+    ] {
         if !items.is_empty() {
             message = format!("{message}. {label}: {}", Vec::from_iter(items).join("; "));
         }
     }
-    ConditionUpdate::new(True, "Strict", message)
+    message
 }
 
 impl MeshPod {
+    fn is_transparent(&self) -> bool {
+        self.mesh.capture == Some(MeshCapture::Transparent)
+    }
+
     fn has_filter(&self) -> bool {
         self.mesh.capture == Some(MeshCapture::Filtered)
     }
@@ -261,25 +365,95 @@ fn describe_unmeshed_pods(pods: &[MeshPod]) -> Option<String> {
     Some(format!("{} not meshed; pod {}: {cause}", pluralize(count, "pod is", "pods are"), pod.info.name))
 }
 
-fn describe_outdated_filters(pods: &[MeshPod]) -> Option<String> {
-    let (count, pod) = find_pods(pods, |pod| match pod.mesh.capture {
-        None => false,
-        Some(MeshCapture::Filtered) => {
-            pod.mesh.open
-                != pod.effective.spec.access.open_ports("", pod.info.service_account().unwrap_or_default())
-        }
-        Some(_) => pod.expects_filter,
+fn describe_exempt_containers(pods: &[MeshPod]) -> Option<String> {
+    let (count, pod) = find_pods(pods, |pod| !pod.mesh.exempt.is_empty())?;
+    Some(format!(
+        "{} a container with the sidecar's group, whose calls are plaintext: change runAsGroup of {} in pod {}",
+        pluralize(count, "pod has", "pods have"),
+        pod.mesh.exempt.join(", "),
+        pod.info.name
+    ))
+}
+
+fn describe_outside_pods(pods: &[MeshPod]) -> Option<String> {
+    let (count, pod) = find_pods(pods, |pod| {
+        let is_skipped = |ip| pod.mesh.skip_networks.iter().any(|network| network.contains(ip));
+        pod.is_transparent() && pod.address.is_some_and(|ip| !pod.mesh.redirects_to(ip) && !is_skipped(ip))
     })?;
     Some(format!(
-        "{} no filter for plaintext, or one with other open ports: restart them, for example pod {}",
+        "{} outside the cluster networks, so calls to their addresses are plaintext, for example pod {}: set the \
+         chart value clusterNetworks, and restart the meshed pods",
+        pluralize(count, "pod is", "pods are"),
+        pod.info.name
+    ))
+}
+
+fn describe_untunneled_listeners(pods: &[MeshPod]) -> Option<String> {
+    let (_, pod) = find_pods(pods, |pod| pod.has_filter() && !pod.direct_listeners.is_empty())?;
+    Some(format!(
+        "older sidecars do not tunnel to the dns and addresses backends of listener {}: restart them, for example \
+         pod {}",
+        pod.direct_listeners.join(", "),
+        pod.info.name
+    ))
+}
+
+fn describe_leftover_filters(pods: &[MeshPod]) -> Option<String> {
+    let (count, pod) =
+        find_pods(pods, |pod| pod.has_filter() && pod.effective.spec.access.mode == MeshMode::Permissive)?;
+    Some(format!(
+        "{} plaintext with the filter of an older operator: restart them, for example pod {}",
+        pluralize(count, "pod still refuses", "pods still refuse"),
+        pod.info.name
+    ))
+}
+
+fn describe_sampling(pods: &[MeshPod]) -> Option<String> {
+    let (count, _) = find_pods(pods, |pod| pod.mesh.capture.is_some() && !pod.is_transparent())?;
+    Some(format!(
+        "plaintext is only sampled in {}, so calls can be missing here",
+        pluralize(count, "pod", "pods")
+    ))
+}
+
+fn describe_rejections(pods: &[MeshPod]) -> Option<String> {
+    let calls = list_calls(pods, |pod| match &pod.report {
+        Some(SidecarMesh::Active(summary)) => summary.rejected.clone(),
+        _ => Vec::new(),
+    })?;
+    Some(format!("Recently rejected (see `kubectl sidecar edges`): {calls}"))
+}
+
+fn describe_outdated_filters(namespace: &str, pods: &[MeshPod]) -> Option<String> {
+    let (count, pod) = find_pods(pods, |pod| {
+        let desired = &pod.effective.spec;
+        match pod.mesh.capture {
+            None => false,
+            Some(MeshCapture::Transparent) => {
+                let is_skipped =
+                    |network| desired.skip_networks.iter().any(|skipped| skipped.covers(network));
+                !(pod.mesh.skip_ports.iter().all(|port| desired.skip_ports.contains(port))
+                    && pod.mesh.skip_networks.iter().all(is_skipped))
+            }
+            Some(MeshCapture::Filtered) => {
+                pod.mesh.open
+                    != desired.access.open_ports(namespace, pod.info.service_account().unwrap_or_default())
+            }
+            Some(MeshCapture::Redirect | MeshCapture::HostsFile) => pod.expects_redirect,
+        }
+    })?;
+    Some(format!(
+        "{} no filter for plaintext, or one with other exceptions: restart them, for example pod {}",
         pluralize(count, "pod has", "pods have"),
         pod.info.name
     ))
 }
 
 fn describe_hosts_file(pods: &[MeshPod]) -> Option<String> {
-    let (count, _) =
-        find_pods(pods, |pod| pod.mesh.capture.is_some() && !pod.has_filter() && !pod.expects_filter)?;
+    let (count, _) = find_pods(pods, |pod| {
+        matches!(pod.mesh.capture, Some(MeshCapture::HostsFile | MeshCapture::Redirect))
+            && !pod.expects_redirect
+    })?;
     Some(format!(
         "{} plaintext from any caller, which bypasses allow: set capture to Redirect, or review the output of \
          `kubectl sidecar check --network-policy`",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crds::{
     config::{BackendProtocol, Mesh, MeshProtocol, SidecarConfig},
     mesh::MeshReport,
-    settings::MeshMode,
+    settings::{MeshCall, MeshDecision, MeshMode},
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
@@ -30,6 +30,7 @@ use crate::{
 
 const STRICT: &str = "{capture: Redirect, mesh: {mode: Strict, open: [{ports: [9090]}]}}";
 const FILTERED: &str = r#"{"capture":"Filtered","open":[9090]}"#;
+const TRANSPARENT: &str = r#"{"capture":"Transparent"}"#;
 const HOSTS_FILE: &str = r#"{"capture":"HostsFile"}"#;
 
 fn key(name: &str) -> ObjectKey {
@@ -261,7 +262,15 @@ fn oversized_configuration_still_revokes() {
         assert_eq!(fallback.part, expected);
         plan.objects_to_apply = fallback.objects;
         let Mesh { access, services } = directory(&plan);
-        assert_eq!(["web", "ops"].map(|caller| access.allows("shop", caller, "db", 80)), [false, true]);
+        assert_eq!(
+            ["web", "ops"].map(|caller| access.decide(&MeshCall {
+                caller: Some(("shop", caller)),
+                callee: ("shop", "db"),
+                port: 80,
+                ..MeshCall::default()
+            }) == MeshDecision::Allow),
+            [false, true]
+        );
         assert!(services.is_empty() && access.allow.len() <= 2);
     }
 }
@@ -289,6 +298,8 @@ fn unknown_references_are_reported() {
             ": pay/*, shop/wbe.",
         ),
         ("{open: [{to: [wbe], ports: [80]}]}", Unknown, "AccountNotInUse", ": shop/wbe."),
+        ("{default: Deny, allow: [{to: [web], from: [./wbe]}]}", Unknown, "AccountNotInUse", ": shop/wbe."),
+        ("{allow: [{to: [web], from: ['./*', '*/*', ./web]}]}", True, "Resolved", ""),
         ("{allow: [{to: ['*', web], from: ['shop/*']}]}", True, "Resolved", ""),
     ] {
         let conditions = reconcile(&index, &format!("{{mesh: {mesh}}}")).conditions;
@@ -494,4 +505,98 @@ fn namespace_without_pods_does_not_hide_others() {
     record_report(&index, "mesh", Some(json!({"mode": "Strict"})));
     let merged = reports::merge(&[("a".to_owned(), empty), ("b".to_owned(), report())].into()).unwrap();
     assert_condition(merged.conditions.mutual_tls.as_ref(), ConditionStatus::True, "Strict", "");
+}
+
+#[test]
+fn mutual_tls_names_each_exception() {
+    use ConditionStatus::{False, True, Unknown};
+    let skipping = r#"{"capture":"Transparent","skipPorts":[25]}"#;
+    let listener =
+        "{tcp: [{name: db, service: {name: db, port: 80}, backends: [{dns: {host: db-h, port: 80}}]}], ";
+    let with_listener = STRICT.replacen('{', listener, 1);
+    for (spec, annotation, status, reason, text) in [
+        (STRICT, TRANSPARENT, True, "Strict", "Open ports: 9090"),
+        (STRICT, skipping, False, "FilterOutdated", "pod web"),
+        (
+            "{capture: Redirect, mesh: {mode: Strict, skipPorts: [25]}}",
+            skipping,
+            True,
+            "Strict",
+            "Skipped ports: 25",
+        ),
+        (STRICT, r#"{"capture":"Transparent","exempt":["app"]}"#, False, "SidecarBypassed", "app in pod web"),
+        (&with_listener, FILTERED, Unknown, "ListenerNotMeshed", "listener db"),
+        (&with_listener, TRANSPARENT, True, "Strict", "a meshed pod: db"),
+        ("{capture: Redirect, mesh: {}}", FILTERED, False, "Permissive", "1 pod still refuses plaintext"),
+        ("{mesh: {}}", HOSTS_FILE, False, "Permissive", "only sampled in 1 pod"),
+    ] {
+        let index = Index::default();
+        add_web_service(&index, "shop", "db");
+        add_meshed_pod(&index, "web", "mesh", annotation);
+        reconcile(&index, spec);
+        record_report(&index, "mesh", Some(json!({"mode": "Strict"})));
+        assert_condition(reconcile(&index, spec).conditions.mutual_tls.as_ref(), status, reason, text);
+    }
+}
+
+#[test]
+fn mutual_tls_tells_served_plaintext_from_rejected() {
+    use ConditionStatus::{False, True};
+    let index = Index::default();
+    add_meshed_pod(&index, "web", "mesh", TRANSPARENT);
+    reconcile(&index, STRICT);
+    for (mode, transport, status, reason, is_listed) in [
+        ("Permissive", "Plaintext", False, "PlaintextSeen", true),
+        ("Strict", "Plaintext", True, "Strict", false),
+        ("Strict", "Rejected", True, "Strict", true),
+    ] {
+        let mut edge = bypassed_edge(80);
+        edge["transport"] = json!(transport);
+        record_report(&index, "mesh", Some(json!({"mode": mode, "edges": [edge]})));
+        let update = reconcile(&index, STRICT).conditions.mutual_tls.unwrap();
+        assert_eq!(
+            (update.status, update.reason, update.message.contains("10.0.0.7 to port 80")),
+            (status, reason, is_listed)
+        );
+    }
+    let permissive = reconcile(&index, "{capture: Redirect, mesh: {}}").conditions.mutual_tls;
+    assert_eq!(permissive.unwrap().message, super::PERMISSIVE_MESSAGE);
+}
+
+#[test]
+fn mutual_tls_names_service_with_unmeshed_pods() {
+    let index = Index::default();
+    add_meshed_pod(&index, "web", "mesh", TRANSPARENT);
+    add_web_service(&index, "shop", "own");
+    add_endpoints(&index, &key("own"), &[("own-0", "10.0.0.2")]);
+    let update = reconcile(&index, STRICT).conditions.mutual_tls;
+    assert_condition(
+        update.as_ref(),
+        ConditionStatus::False,
+        "PodsNotMeshed",
+        "shop/own. Mesh them, with `combine",
+    );
+    let update =
+        reconcile(&index, "{capture: Redirect, mesh: {mode: Strict, exclude: [own]}}").conditions.mutual_tls;
+    assert_condition(update.as_ref(), ConditionStatus::Unknown, "Pending", "");
+}
+
+#[test]
+fn services_that_disagree_on_protocol_conflict() {
+    let index = Index::default();
+    let mut pod =
+        pod_info("web", &[("sidecar.io/injected-policy", "mesh"), ("sidecar.io/mesh", TRANSPARENT)]);
+    pod.labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]).into();
+    index.pods.set(key("web"), Some(pod));
+    for (name, app, protocol, expected) in
+        [("a", "web", "http", None), ("b", "db", "tcp", None), ("c", "web", "tcp", Some("ProtocolConflict"))]
+    {
+        add_service_with_spec(
+            &index,
+            "shop",
+            name,
+            &service_spec(app, &json!([{"port": 80, "appProtocol": protocol}])),
+        );
+        assert_eq!(reconcile(&index, STRICT).conditions.conflicted.map(|update| update.reason), expected);
+    }
 }

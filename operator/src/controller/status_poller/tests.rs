@@ -135,7 +135,7 @@ async fn polls_mesh_report_of_meshed_pods() {
     assert!(next.unwrap() <= Duration::from_secs(60), "a report covers only a minute");
     let reports = index.sidecar_reports.get(&policy).unwrap();
     let [new, old] = ["1", "2"].map(|pod| &reports.by_pod[pod]);
-    let summary = sidecars::MeshSummary { mode: crds::settings::MeshMode::Strict, plaintext: Vec::new() };
+    let summary = sidecars::MeshSummary { mode: crds::settings::MeshMode::Strict, ..Default::default() };
     assert_eq!((&new.mesh, &new.problem), (&Some(SidecarMesh::Active(summary)), &None));
     assert_eq!(old.mesh, Some(SidecarMesh::Unsupported));
     assert_eq!(old.problem.as_ref().unwrap().text, OLD_SIDECAR_PROBLEM);

@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crds::mesh::EdgeTransport;
 use maud::{Markup, html};
 
 use super::layout::{Layout, NODE_HEIGHT, NODE_WIDTH};
-use crate::traffic::{MeshEdge, MeshSurvey, Peer, TrafficSummary, merge_edges, summarize_services};
+use crate::traffic::{
+    MeshEdge, MeshSurvey, Peer, TrafficSummary, fold_edges, merge_edges, summarize_services,
+};
 
 /// Limits for one namespace. Edges with problems are kept first.
 const MAX_NODES: usize = 80;
@@ -32,7 +35,7 @@ struct NamespaceGraph<'a> {
 }
 
 pub(super) fn render_graphs(survey: &MeshSurvey) -> Markup {
-    let edges = merge_edges(survey);
+    let edges = fold_edges(&merge_edges(survey));
     let traffic = summarize_services(&edges);
     // A workload is drawn as a Service that selects it, preferably one that is called.
     let mut homes = BTreeMap::new();
@@ -51,6 +54,10 @@ pub(super) fn render_graphs(survey: &MeshSurvey) -> Markup {
                 p .faint { "The last minute. Solid lines use mutual TLS, and dashed lines are plaintext. Thick lines with a ✕ have failed or denied calls." }
                 div .table id=(format!("graph-{namespace}")) { (graph.render_svg(&traffic)) }
                 (graph.render_table())
+            }
+            @let sampled = survey.pods.iter().filter(|pod| pod.namespace() == namespace && pod.is_sampled()).count();
+            @if sampled > 0 {
+                p .faint { "Plaintext is only sampled in " (sampled) " of the pods, so short connections can be missing." }
             }
             (render_unreachable_pods(survey, namespace))
         }
@@ -155,12 +162,14 @@ impl<'a> NamespaceGraph<'a> {
     }
 
     fn render_arrow(&self, edges: &[&MeshEdge], shape: &ArrowShape) -> Markup {
-        let is_plain = edges.iter().any(|edge| edge.transport.is_plaintext());
+        let is_plain = edges
+            .iter()
+            .any(|edge| edge.transport.is_plaintext() || edge.transport == EdgeTransport::Rejected);
         let is_failing = edges.iter().any(|edge| has_failures(&edge.traffic));
         html! {
             g .edge .plain[is_plain] .failing[is_failing] {
                 title { @for edge in edges {
-                    (edge.from.display_name(Some(self.namespace))) " → " (self.callee_name(edge)) ":" (edge.port) ", "
+                    (edge.from.display_name(Some(self.namespace))) " → " (self.callee_name(edge)) ":" (edge.format_port()) ", "
                     (edge.security) ", success " (edge.traffic.format_success()) "\n"
                 } }
                 path .line d=(shape.line) {}
@@ -195,7 +204,7 @@ impl<'a> NamespaceGraph<'a> {
                     tbody { @for edge in &self.edges { tr {
                         th scope="row" { (edge.from.display_name(Some(self.namespace))) }
                         td { (self.callee_name(edge)) }
-                        td { (edge.port) }
+                        td { (edge.format_port()) }
                         td .warning[edge.transport.is_plaintext()] { (edge.security) }
                         td { (edge.traffic.format_rate()) }
                         td .bad[edge.traffic.counters.failed_calls() > 0] { (edge.traffic.format_success()) }

@@ -140,3 +140,37 @@ async fn proposed_policy_names_pods_that_leave_mesh() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn strict_mode_must_open_load_balancer() -> Result<()> {
+    let workstation = Workstation::new().await?;
+    let annotations =
+        json!({"sidecar.io/injected-policy": "mesh", "sidecar.io/mesh": r#"{"capture":"Transparent"}"#});
+    workstation.create(&[
+        policy(&json!({"capture": "Redirect", "mesh": {}})),
+        pod(&json!({"name": "web", "labels": {"app": "web"}, "annotations": annotations})),
+        json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
+            "spec": {"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]},
+        }),
+    ])?;
+    let error = ["BAD", "Service web (type LoadBalancer)", "add 8080 to mesh.open"];
+    for (port, expected) in [(8080, &["is valid"][..]), (80, &error)] {
+        let strict =
+            policy(&json!({"capture": "Redirect", "mesh": {"mode": "Strict", "open": [{"ports": [port]}]}}));
+        fs::write(workstation.path("policy.json"), strict.to_string())?;
+        assert_prints(&workstation, "sidecar check -n $NS -f policy.json", expected)?;
+    }
+    assert_prints(&workstation, "apply -n $NS -f policy.json", &["configured"])?;
+    assert_prints(
+        &workstation,
+        "sidecar check -n $NS",
+        &[error[1], "no endpoints are ready in Service web"],
+    )?;
+    fs::write(workstation.path("policy.json"), policy(&json!({})).to_string())?;
+    assert_prints(
+        &workstation,
+        "sidecar check -n $NS -f policy.json",
+        &["BAD", "pod web will stay in Strict mode"],
+    )
+}

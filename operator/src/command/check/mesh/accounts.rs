@@ -34,20 +34,21 @@ pub(super) async fn check_proposed_accounts(
     client: &Client,
 ) -> Vec<Finding> {
     let servers = access.allow.iter().map(|rule| &rule.to).chain(access.open.iter().map(|rule| &rule.to));
-    let servers = servers.flatten().map(String::as_str).filter(|name| !IMPLICIT_ACCOUNTS.contains(name));
-    let callers: Vec<String> =
-        access.allow.iter().flat_map(|rule| &rule.from).map(ToString::to_string).collect();
-    let mut accounts: Vec<(&str, &str)> =
-        callers.iter().filter_map(|caller| caller.split_once('/')).collect();
+    let callers = access.allow.iter().flat_map(|rule| &rule.from).map(ToString::to_string);
+    let callers: Vec<String> = callers.collect();
+    let callers = callers.iter().map(|caller| caller.trim_start_matches("./"));
+    let all = servers.flatten().map(String::as_str).chain(callers);
+    let mut accounts: Vec<(&str, &str)> = all.clone().filter_map(|account| account.split_once('/')).collect();
+    let local = all.filter(|name| !name.contains('/') && !IMPLICIT_ACCOUNTS.contains(name));
     let mut findings = Vec::new();
     match names::strip_cluster_prefix(&policy.name_any()) {
-        Some(name) => match check_cluster_servers(name, servers.collect(), manifests, client).await {
+        Some(name) => match check_cluster_servers(name, local.collect(), manifests, client).await {
             Ok(found) => findings = found,
             Err(error) => {
                 findings.push(Finding::unknown("ServiceAccounts of the selected namespaces", &error))
             }
         },
-        None => accounts.extend(servers.map(|name| (namespace, name))),
+        None => accounts.extend(local.map(|name| (namespace, name))),
     }
     let mut names_by_namespace: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (namespace, name) in accounts.into_iter().filter(|(_, name)| !IMPLICIT_ACCOUNTS.contains(name)) {

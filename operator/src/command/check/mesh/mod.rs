@@ -1,7 +1,10 @@
 //! The mesh's part of `kubectl sidecar check`.
 
 mod accounts;
-mod blocking;
+mod calls;
+mod coverage;
+mod exposure;
+mod network_policy;
 mod pods;
 mod proposed;
 mod suggestion;
@@ -11,6 +14,7 @@ mod tests;
 use kube::Client;
 pub(super) use proposed::check_proposed_policy;
 pub(super) use suggestion::suggest_network_policies;
+use tokio::time::Instant;
 
 use self::pods::{CheckedPod, describe_bypasses, list_pods};
 use crate::command::finding::{Finding, Severity};
@@ -35,19 +39,27 @@ pub(super) async fn check_cluster(
         Some(namespace) => accounts::check_cluster_policy_statuses(client, namespace).await,
         None => Vec::new(),
     };
+    let deadline = Instant::now() + calls::TIME_LIMIT;
     for pods in pods.chunk_by(|a, b| a.namespace == b.namespace) {
         let namespace = &pods[0].namespace;
         let pods: Vec<&CheckedPod> = pods.iter().collect();
-        let note = |text| Finding::new(Severity::Note, format!("mesh in namespace {namespace}: {text}"));
-        findings.extend(describe_bypasses(&pods).into_iter().map(note));
-        match blocking::list_network_policies(client, namespace).await {
-            Ok(policies) => {
-                findings.extend(blocking::describe_blocking(&policies, &pods).into_iter().map(note))
-            }
-            Err(error) => {
-                findings.push(Finding::unknown(&format!("NetworkPolicies of namespace {namespace}"), &error));
-            }
+        let bypasses = describe_bypasses(&pods).into_iter().map(|text| Finding::new(Severity::Note, text));
+        for Finding { severity, text } in bypasses.chain(check_namespace(client, namespace, deadline).await) {
+            findings.push(Finding::new(severity, format!("mesh in namespace {namespace}: {text}")));
         }
     }
+    findings
+}
+
+async fn check_namespace(client: &Client, namespace: &str, deadline: Instant) -> Vec<Finding> {
+    let (mut survey, mut findings) = calls::survey_namespace(client, namespace).await;
+    calls::query_strict_pods(&mut survey, client, deadline.saturating_duration_since(Instant::now())).await;
+    let pods: Vec<_> = survey.pods.iter().filter(|pod| pod.mesh.capture.is_some()).collect();
+    // An ingress controller that Strict mode already rejects is among the calls.
+    findings.extend(exposure::check_exposed_ports(&survey, &pods, &[]));
+    findings.extend(calls::check_current_calls(&survey, namespace, &pods));
+    findings.extend(coverage::check_coverage(&survey, namespace, &pods));
+    findings.extend(coverage::check_empty_services(&survey, namespace));
+    findings.extend(network_policy::check_network_policies(Some(client), namespace, Vec::new(), &pods).await);
     findings
 }

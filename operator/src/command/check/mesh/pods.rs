@@ -6,7 +6,7 @@ use crds::names::annotations;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Client, api::ListParams};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     command::{
@@ -15,8 +15,10 @@ use crate::{
             documents::{self, Document, all_objects},
             templates,
         },
+        output::format_names,
     },
     inject::{captured::BypassedHostname, mesh::PodMesh},
+    traffic::SurveyedPod,
 };
 
 pub(super) type Labels = BTreeMap<String, String>;
@@ -89,22 +91,54 @@ impl<'a> Manifests<'a> {
         objects.filter_map(|object| K::deserialize(object).ok()).collect()
     }
 
-    /// Returns the pods and pod templates in a namespace.
-    pub(super) fn pods(self, namespace: &'a str) -> Vec<CheckedPod> {
-        let mut pods = Vec::new();
-        for object in self.objects_in(namespace) {
-            for pod in templates::find_pods(object).iter().filter_map(|path| object.pointer(path)) {
-                pods.push(CheckedPod {
-                    namespace: namespace.to_owned(),
-                    name: documents::display_name(object),
-                    labels: serde_json::from_value(pod["metadata"]["labels"].clone()).unwrap_or_default(),
-                    account: Some(pod["spec"]["serviceAccountName"].as_str().unwrap_or("default").to_owned()),
-                    ..CheckedPod::default()
-                });
-            }
-        }
-        pods
+    /// Returns the pods and pod templates in a namespace, each with the name of its object.
+    fn templates(self, namespace: &'a str) -> impl Iterator<Item = (String, &'a Value)> {
+        self.objects_in(namespace).flat_map(|object| {
+            let paths = templates::find_pods(object).into_iter();
+            paths.filter_map(move |path| Some((documents::display_name(object), object.pointer(&path)?)))
+        })
     }
+
+    pub(super) fn pods(self, namespace: &'a str) -> Vec<CheckedPod> {
+        let pods = self.templates(namespace).map(|(name, pod)| CheckedPod {
+            namespace: namespace.to_owned(),
+            name,
+            labels: serde_json::from_value(pod["metadata"]["labels"].clone()).unwrap_or_default(),
+            account: Some(pod["spec"]["serviceAccountName"].as_str().unwrap_or("default").to_owned()),
+            ..CheckedPod::default()
+        });
+        pods.collect()
+    }
+
+    /// Like [`Self::pods`], with the containers' ports.
+    pub(super) fn surveyed_pods(self, namespace: &'a str) -> impl Iterator<Item = SurveyedPod> {
+        self.templates(namespace).filter_map(move |(name, pod)| {
+            let metadata = &pod["metadata"];
+            let metadata = json!({
+                "namespace": namespace, "name": name, "labels": metadata["labels"], "annotations": metadata["annotations"],
+            });
+            let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+            let containers: Vec<Value> = containers.map(|container| json!({"ports": container["ports"]})).collect();
+            let spec = json!({"serviceAccountName": pod["spec"]["serviceAccountName"], "containers": containers});
+            let mut pod = SurveyedPod::new(serde_json::from_value(json!({"metadata": metadata, "spec": spec})).ok()?);
+            pod.workload.name = name;
+            Some(pod)
+        })
+    }
+}
+
+/// Returns each distinct problem that `find` reports, with the names of the workloads that have it.
+pub(super) fn group_by_problem<T: Ord>(
+    pods: &[&SurveyedPod],
+    find: impl Fn(&SurveyedPod) -> Vec<T>,
+) -> impl Iterator<Item = (T, String)> {
+    let mut names = BTreeMap::<T, Vec<&str>>::new();
+    for pod in pods {
+        for problem in find(pod) {
+            names.entry(problem).or_default().push(pod.workload.name.trim_start_matches("pod/"));
+        }
+    }
+    names.into_iter().filter_map(|(problem, names)| Some((problem, format_names(names)?)))
 }
 
 /// Names the first of `pods` and counts the others, as in "web-0 and 2 more".

@@ -3,44 +3,44 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
 use crds::{
-    mesh::{Direction, EdgeTransport, MeshCapture, MeshReport},
-    names::{self, annotations::EXPORT_TO},
+    mesh::MeshCapture,
+    names::{self, annotations::EXPORT_TO, labels},
     policy::{MeshSpec, SidecarPolicy},
-    settings::{MeshAccess, MeshMode},
+    settings::MeshMode,
 };
-use futures::{StreamExt, stream};
-use k8s_openapi::api::{core::v1::Namespace, networking::v1::NetworkPolicy};
-use kube::{Api, Client, ResourceExt};
-use tokio::time::sleep;
+use k8s_openapi::api::{
+    core::v1::{Namespace, Service},
+    networking::v1::Ingress,
+};
+use kube::{Api, Client, ResourceExt, api::ListParams};
 
 use super::{
     accounts::check_proposed_accounts,
-    blocking,
+    calls,
+    coverage::check_coverage,
+    exposure::check_exposed_ports,
+    network_policy::check_network_policies,
     pods::{CheckedPod, Manifests, list_pods, name_pods},
     suggestion::fetch_policies,
 };
 use crate::{
     command::{
         check::references::find_exports,
-        cluster::pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
         finding::{Finding, Severity},
         manifests::documents::Document,
+        output::format_names,
         prediction::services::ServiceLookup,
     },
     inject::{
-        mesh::{merge_meshes, select_services},
-        select::{is_cluster_scoped, selector_matches},
+        mesh::{PodMesh, desired_capture, select_services},
+        select::{PolicySelection, choose_policy, is_cluster_scoped},
         services::ServiceInfoSource,
     },
-    sidecars::{MeshSummary, sanitize},
+    traffic::{MeshSurvey, SurveyedPod},
 };
-
-/// Maximum time spent querying sidecars for their traffic.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Problem = (Severity, String);
 
@@ -64,7 +64,10 @@ pub(in crate::command) async fn check_proposed_policy(
         let was_meshed = |pod: &&CheckedPod| uses_policy(pod, policy) && pod.mesh.capture.is_some();
         let meshed: Vec<&CheckedPod> = pods.iter().filter(was_meshed).collect();
         return match client {
-            Some(client) => check_removal(&find_pods_losing_mesh(client, policy, &meshed).await),
+            Some(client) => {
+                let (losing, was_strict) = find_pods_losing_mesh(client, policy, &meshed).await;
+                check_removal(&losing, was_strict)
+            }
             None => Vec::new(),
         };
     };
@@ -97,8 +100,13 @@ pub(in crate::command) async fn check_proposed_policy(
 }
 
 fn uses_policy(pod: &CheckedPod, policy: &SidecarPolicy) -> bool {
+    is_part_of(policy, pod.policy.as_deref())
+}
+
+/// Returns `true` if `used` names `policy`, or a combination that includes it.
+fn is_part_of(policy: &SidecarPolicy, used: Option<&str>) -> bool {
     let name = policy.name_any();
-    pod.policy.as_deref().is_some_and(|used| used == name || names::is_part_of_combined_policy(&name, used))
+    used.is_some_and(|used| used == name || names::is_part_of_combined_policy(&name, used))
 }
 
 fn unknown(subject: &str, error: &kube::Error) -> Problem {
@@ -106,26 +114,27 @@ fn unknown(subject: &str, error: &kube::Error) -> Problem {
     (severity, text)
 }
 
-/// Returns the pods whose only mesh is in the cluster's version of `policy`, or may be.
+/// Returns the pods whose only mesh is in the cluster's version of `policy`, or may be, and whether that
+/// version is Strict.
 async fn find_pods_losing_mesh<'a>(
     client: &Client,
     policy: &SidecarPolicy,
     meshed: &[&'a CheckedPod],
-) -> Vec<&'a CheckedPod> {
+) -> (Vec<&'a CheckedPod>, bool) {
     let mut losing = Vec::new();
+    let mut is_strict = false;
     for pods in meshed.chunk_by(|a, b| a.namespace == b.namespace) {
         let Ok(stored) = fetch_policies(client, &pods[0].namespace).await else {
             losing.extend_from_slice(pods);
             continue;
         };
-        if stored
-            .iter()
-            .any(|stored| stored.metadata.name == policy.metadata.name && stored.spec.mesh.is_some())
-        {
+        let current = stored.iter().find(|stored| stored.metadata.name == policy.metadata.name);
+        if let Some(mesh) = current.and_then(|current| current.spec.mesh.as_ref()) {
+            is_strict |= mesh.access.mode == MeshMode::Strict;
             losing.extend(pods.iter().copied().filter(|pod| other_meshes(pod, policy, &stored).is_empty()));
         }
     }
-    losing
+    (losing, is_strict)
 }
 
 /// Returns the meshes that a pod gets from its policies other than `policy`.
@@ -139,13 +148,22 @@ fn other_meshes<'a>(
     others.filter_map(|other| other.spec.mesh.as_ref()).collect()
 }
 
-fn check_removal(meshed: &[&CheckedPod]) -> Vec<Problem> {
+fn check_removal(meshed: &[&CheckedPod], was_strict: bool) -> Vec<Problem> {
     if meshed.is_empty() {
         return Vec::new();
     }
     let has_filter = |pod: &&CheckedPod| pod.mesh.capture == Some(MeshCapture::Filtered);
     let filtered: Vec<&CheckedPod> = meshed.iter().copied().filter(has_filter).collect();
-    vec![if filtered.is_empty() {
+    let stays_strict =
+        was_strict && meshed.iter().any(|pod| pod.mesh.capture == Some(MeshCapture::Transparent));
+    vec![if filtered.is_empty() && stays_strict {
+        let text = format!(
+            "mesh is removed, but pod {} will stay in Strict mode and reject the calls of new pods: set mesh.mode \
+             to Permissive first",
+            name_pods(meshed)
+        );
+        (Severity::Error, text)
+    } else if filtered.is_empty() {
         let text = format!(
             "mesh is removed: pod {} will use it in Permissive mode, without rules, until restarted",
             name_pods(meshed)
@@ -176,16 +194,12 @@ impl NamespaceCheck<'_> {
     async fn run(&self, pods: Vec<&CheckedPod>) -> Vec<Problem> {
         let mut problems = self.check_namespaces().await;
         problems.extend(self.check_excluded_services());
-        let own: Vec<&CheckedPod> =
-            pods.iter().copied().filter(|pod| uses_policy(pod, self.policy)).collect();
         if self.mesh.access.mode == MeshMode::Strict {
             problems.extend(self.check_unmeshed_pods(&pods));
         }
-        problems.extend(self.check_traffic(&own).await);
-        let templates = self.manifests.pods(self.namespace);
-        let is_selected = |pod: &&CheckedPod| selector_matches(&self.policy.spec.pod_selector, &pod.labels);
-        let affected: Vec<&CheckedPod> = pods.into_iter().chain(&templates).filter(is_selected).collect();
-        problems.extend(self.check_network_policies(&affected).await);
+        problems.extend(
+            self.check_meshed_pods().await.into_iter().map(|finding| (finding.severity, finding.text)),
+        );
         problems
     }
 
@@ -261,85 +275,75 @@ impl NamespaceCheck<'_> {
         problems
     }
 
-    /// Compares the recent traffic of the policy's sidecars with the rules that they would enforce.
-    async fn check_traffic(&self, pods: &[&CheckedPod]) -> Vec<Problem> {
-        let Some(client) = self.client else { return Vec::new() };
-        let stored = fetch_policies(client, self.namespace).await.unwrap_or_default();
-        let merged = |pod: &CheckedPod| {
-            merge_meshes(other_meshes(pod, self.policy, &stored).into_iter().chain([self.mesh]))
+    /// Checks the pods that have the mesh or would get it, as if the manifests had been applied.
+    async fn check_meshed_pods(&self) -> Vec<Finding> {
+        let Self { namespace, manifests, client, .. } = *self;
+        let (mut survey, mut findings) = match client {
+            Some(client) => calls::survey_namespace(client, namespace).await,
+            None => Default::default(),
         };
-        let is_strict =
-            |pod: &&CheckedPod| pod.mesh.capture.is_some() && merged(pod).access.mode == MeshMode::Strict;
-        let meshed: Vec<&CheckedPod> = pods.iter().copied().filter(is_strict).collect();
-        let mut reports: Vec<(&CheckedPod, Option<MeshReport>)> = stream::iter(meshed.iter().copied())
-            .map(|pod| async move {
-                (pod, PodProxy::new(client, &pod.namespace, &pod.name).query_mesh().await.ok().flatten())
-            })
-            .buffer_unordered(MAX_CONCURRENT_QUERIES)
-            .take_until(sleep(QUERY_TIMEOUT))
-            .collect()
-            .await;
-        reports.sort_by_key(|(pod, _)| &pod.name);
-        let mut pods_by_call: BTreeMap<String, Vec<&CheckedPod>> = BTreeMap::new();
-        let mut missing = meshed.len();
-        for (pod, report) in reports {
-            let Some(report) = report else { continue };
-            missing -= 1;
-            for call in unready_calls(report, &merged(pod), self.namespace) {
-                pods_by_call.entry(call).or_default().push(pod);
-            }
+        let mut proposed = self.policy.clone();
+        proposed.metadata.namespace = Some(namespace.to_owned());
+        let mut policies = survey.policies.remove(namespace).unwrap_or_default();
+        for stored in policies.extract_if(.., |stored| stored.metadata.name == self.policy.metadata.name) {
+            proposed.metadata.creation_timestamp.clone_from(&stored.metadata.creation_timestamp);
         }
-        let describe = |(call, pods): (&String, &Vec<&CheckedPod>)| {
-            (Severity::Note, format!("not ready for Strict mode: in pod {}, {call}", name_pods(pods)))
-        };
-        let mut problems: Vec<Problem> = pods_by_call.iter().map(describe).collect();
-        if missing > 0 {
-            let text = format!(
-                "the traffic of {missing} of {} meshed pods is unknown: see `kubectl sidecar status`",
-                meshed.len()
-            );
-            problems.push((Severity::Note, text));
+        policies.push(Arc::new(proposed));
+        survey.set_policies(namespace, &policies);
+        let mut ingresses: Vec<Ingress> = manifests.parse(namespace);
+        if let Some(client) = client {
+            calls::query_strict_pods(&mut survey, client, calls::TIME_LIMIT).await;
+            let running = self.own_pods(&survey);
+            findings.extend(calls::check_proposed_calls(&survey, namespace, &running));
+            findings.extend(check_old_filters(&running));
+            let stored =
+                Api::<Ingress>::namespaced(client.clone(), namespace).list(&ListParams::default()).await;
+            ingresses.extend(stored.into_iter().flatten());
         }
-        problems
+        for service in manifests.parse::<Service>(namespace) {
+            survey.add_service(&format!("{namespace}/{}", service.name_any()), service);
+        }
+        survey.pods.extend(manifests.surveyed_pods(namespace));
+        for pod in survey.pods.iter_mut().filter(|pod| pod.mesh.capture.is_none() && !pod.is_opted_out) {
+            assume_recreated(pod, &policies);
+        }
+        let pods = self.own_pods(&survey);
+        findings.extend(check_exposed_ports(&survey, &pods, &ingresses));
+        findings.extend(check_coverage(&survey, namespace, &pods));
+        findings.extend(check_network_policies(client, namespace, manifests.parse(namespace), &pods).await);
+        findings
     }
 
-    /// Reports the NetworkPolicies that block the tunnel. Those in the manifests replace the cluster's.
-    async fn check_network_policies(&self, pods: &[&CheckedPod]) -> Vec<Problem> {
-        let mut policies: Vec<NetworkPolicy> = self.manifests.parse(self.namespace);
-        if let Some(client) = self.client {
-            let mut stored = match blocking::list_network_policies(client, self.namespace).await {
-                Ok(stored) => stored,
-                Err(error) => return vec![unknown("NetworkPolicies", &error)],
-            };
-            stored
-                .retain(|stored| policies.iter().all(|policy| policy.metadata.name != stored.metadata.name));
-            policies.extend(stored);
-        }
-        blocking::describe_blocking(&policies, pods).into_iter().map(|text| (Severity::Note, text)).collect()
+    fn own_pods<'s>(&self, survey: &'s MeshSurvey) -> Vec<&'s SurveyedPod> {
+        let meshed = survey.pods.iter().filter(|pod| pod.mesh.capture.is_some());
+        meshed.filter(|pod| is_part_of(self.policy, pod.policy_name.as_deref())).collect()
     }
 }
 
-/// Describes the traffic in `report` that is plaintext, or that the proposed `mesh` would deny.
-pub(super) fn unready_calls(mut report: MeshReport, mesh: &MeshSpec, namespace: &str) -> BTreeSet<String> {
-    let is_excluded = |service: &str| {
-        let local_name = service.strip_prefix(namespace).and_then(|rest| rest.strip_prefix('/'));
-        mesh.exclude.iter().any(|entry| entry == service || Some(entry.as_str()) == local_name)
-    };
-    report.edges.retain(|edge| edge.key.direction == Direction::Inbound || !is_excluded(&edge.key.service));
-    let plaintext = MeshSummary::new(&report, &mesh.access).plaintext.into_iter();
-    plaintext.map(|call| format!("plaintext {call}")).chain(denied_calls(&report, &mesh.access)).collect()
+/// Gives a pod the policy and the mesh that it would get if it were created now, and no address yet.
+fn assume_recreated(pod: &mut SurveyedPod, policies: &[Arc<SidecarPolicy>]) {
+    let selection = choose_policy(policies, pod.namespace(), &pod.labels, &BTreeMap::new());
+    let PolicySelection::Selected(policy) = selection else { return };
+    let name = policy.name_any();
+    let skip_ports = policy.spec.mesh.iter().flat_map(|mesh| &mesh.skip_ports).copied().collect();
+    pod.mesh = PodMesh { capture: desired_capture(&policy.spec), skip_ports, ..PodMesh::default() };
+    pod.labels
+        .insert(labels::MAIN_POLICY_NAME.to_owned(), names::policy_label(names::first_policy_name(&name)));
+    pod.ips.clear();
+    pod.policy_name = Some(name);
+    pod.policy = Some(policy);
 }
 
-fn denied_calls<'a>(report: &'a MeshReport, access: &'a MeshAccess) -> impl Iterator<Item = String> {
-    let edges = report.edges.iter().map(|edge| &edge.key);
-    let inbound =
-        edges.filter(|edge| edge.direction == Direction::Inbound && edge.transport == EdgeTransport::Tls);
-    inbound.filter_map(|edge| {
-        let (_, account) = report.account.as_deref()?.split_once('/')?;
-        let (namespace, name) = edge.peer.split_once('/')?;
-        let is_denied = !access.allows(namespace, name, account, edge.port);
-        is_denied.then(|| {
-            sanitize(&format!("mesh.allow denies the calls from {} to port {}", edge.peer, edge.port))
-        })
-    })
+/// Reports the pods of older operators whose filter does not match the proposed `mode` and `open`.
+fn check_old_filters(pods: &[&SurveyedPod]) -> Option<Finding> {
+    let outdated = pods.iter().filter(|pod| {
+        let open = pod.access().map(|access| access.open_ports(pod.namespace(), pod.account_name()));
+        let filter = (pod.mesh.capture == Some(MeshCapture::Filtered)).then_some(&pod.mesh.open);
+        pod.has_old_capture() && filter != open.as_ref().filter(|_| pod.is_strict())
+    });
+    let text = format!(
+        "an older operator injected {}, so mesh.mode and mesh.open apply to plaintext callers only after a restart",
+        format_names(outdated.map(|pod| &pod.workload.name))?
+    );
+    Some(Finding::new(Severity::Note, text))
 }

@@ -10,7 +10,7 @@ use std::{
 
 use crds::{
     names::{self, ADMIN_PORT, KV_PEERS_PORT, MESH_TUNNEL_PORT, labels},
-    policy::{MeshSpec, SidecarPolicy},
+    policy::{CaptureMode, MeshSpec, SidecarPolicy},
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kube::{Client, ResourceExt};
@@ -136,14 +136,16 @@ impl NetworkPolicySuggestion {
         let mut ports = BTreeSet::from([ADMIN_PORT, MESH_TUNNEL_PORT]);
         ports.extend(listeners.map(|listener| listener.port).chain(has_store.then_some(KV_PEERS_PORT)));
         // No account has an empty name, so these are the ports that all accounts open.
-        ports.extend(mesh.access.open_ports("", ""));
+        ports.extend(mesh.access.open_ports(namespace, ""));
+        ports.extend(&mesh.skip_ports);
         let rules = tcp_ports(ports.iter().copied()).chain([json!({"protocol": "UDP"})]);
         self.items.push(network_policy(namespace, &name, &selector, rules));
 
         let selected = pods.iter().filter(|pod| selector_matches(&policy.spec.pod_selector, &pod.labels));
-        let accounts: BTreeSet<&String> = mesh.access.open.iter().flat_map(|rule| &rule.to).collect();
+        let access = mesh.access.for_namespace(namespace);
+        let accounts: BTreeSet<&String> = access.open.iter().flat_map(|rule| &rule.to).collect();
         for account in accounts {
-            let mut extra = mesh.access.open_ports("", account);
+            let mut extra = mesh.access.open_ports(namespace, account);
             extra.retain(|port| !ports.contains(port));
             if extra.is_empty() {
                 continue;
@@ -169,6 +171,16 @@ impl NetworkPolicySuggestion {
             format!("Service {service}, if its pods have a sidecar and its ports are not open")
         });
         self.warnings.extend(excluded);
+        let networks = access.allow.iter().flat_map(|rule| &rule.networks);
+        self.warnings.extend(
+            networks.map(|network| format!("plaintext from {network}, which mesh.allow admits: add a rule")),
+        );
+        if policy.spec.capture == CaptureMode::Redirect {
+            self.warnings.push(
+                "tunnels to the application's ports. With capture: Redirect, Strict mode needs none of these"
+                    .to_owned(),
+            );
+        }
         self.warnings.push(
             "calls from pods that are not meshed and, with HostsFile, to headless Services and pod IPs"
                 .to_owned(),

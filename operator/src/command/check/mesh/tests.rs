@@ -1,8 +1,36 @@
 use crds::policy::SidecarPolicy;
-use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 
-use super::{blocking, pods::CheckedPod, proposed::unready_calls, suggestion::NetworkPolicySuggestion};
+use super::{
+    calls, coverage::check_coverage, exposure::check_exposed_ports, network_policy::check_network_policies,
+    pods::CheckedPod, suggestion::NetworkPolicySuggestion,
+};
+use crate::{
+    command::finding::Finding,
+    traffic::{
+        MeshSurvey,
+        testing::{self, anonymous, inbound, outbound},
+    },
+};
+
+/// Returns a namespace whose only pod belongs to the Deployment `web`.
+fn survey(capture: &str, mesh: &Value, edges: &[Value]) -> MeshSurvey {
+    let mut survey = MeshSurvey::default();
+    survey.add_pod(testing::pod("web", 1, capture), Some(edges));
+    survey.set_mesh(mesh);
+    survey
+}
+
+fn add_service(survey: &mut MeshSurvey, name: &str, mut spec: Value) {
+    spec["selector"] = json!({"app": "web"});
+    survey.add_service(&format!("shop/{name}"), serde_json::from_value(json!({"spec": spec})).unwrap());
+}
+
+#[track_caller]
+fn assert_findings(findings: &[Finding], expected: &[&str]) {
+    let is_expected = findings.iter().zip(expected).all(|(finding, text)| finding.to_string().contains(text));
+    assert!(is_expected && findings.len() == expected.len(), "{findings:#?} is not {expected:#?}");
+}
 
 fn pod(app: &str, account: &str) -> CheckedPod {
     let labels = json!({"app": app, "pod-template-hash": account});
@@ -11,27 +39,51 @@ fn pod(app: &str, account: &str) -> CheckedPod {
     CheckedPod::from_metadata(serde_json::from_value(metadata).unwrap())
 }
 
-#[test]
-fn finds_network_policies_that_block_tunnel() {
-    let ingress = |ports: Value| json!({"podSelector": {}, "ingress": [{"ports": ports}]});
-    let app_only = ingress(json!([{"port": 8080}]));
-    for (specs, expected) in [
-        (vec![app_only.clone()], Some("ingress")),
-        (vec![json!({"podSelector": {}})], Some("ingress")),
-        (vec![ingress(json!([{"port": 15472, "protocol": "UDP"}, {"port": "http"}]))], Some("ingress")),
-        (vec![json!({"podSelector": {}, "policyTypes": ["Egress"]})], Some("egress")),
-        (vec![app_only, ingress(json!([{"port": 15000, "endPort": 16000}]))], None),
-        (vec![ingress(json!([{"protocol": "TCP"}]))], None),
-        (vec![json!({"podSelector": {}, "ingress": [{"from": [{"podSelector": {}}]}]})], None),
-        (vec![json!({"podSelector": {"matchLabels": {"app": "other"}}})], None),
+#[tokio::test]
+async fn network_policies_are_judged_by_rule_and_peer() {
+    let pay = json!([{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "pay"}}}]);
+    let local = json!([{"podSelector": {}}]);
+    let injected = json!([{"podSelector": {"matchExpressions": [{"key": "sidecar.io/kv-group", "operator": "Exists"}]}}]);
+    let app = json!([{"port": 8080}]);
+    let tunnel = json!([{"port": 15000, "endPort": 16000}]);
+    let blocking = json!({"ingress": [{"from": pay, "ports": app}, {"from": local}]});
+    let opening = json!({"ingress": [{"from": pay, "ports": tunnel}, {"from": local}]});
+    let restored = json!({"ingress": [{"from": local, "ports": app}, {"from": injected, "ports": tunnel}]});
+    let udp = json!({"ingress": [{"ports": [{"port": 15472, "protocol": "UDP"}, {"port": "http"}]}]});
+    let allow =
+        json!([{"to": ["web"], "from": ["pay/*"], "ports": [8080]}, {"to": ["web"], "from": ["./*"]}]);
+    let blocks = "lock blocks port 15472 in the ingress of deploy/web (rule 1, all pods of namespace pay)";
+    for (capture, mode, spec, expected) in [
+        ("HostsFile", "Strict", &blocking, Some(blocks)),
+        ("Filtered", "Permissive", &blocking, Some("fail between running pods")),
+        ("Transparent", "Strict", &blocking, None),
+        ("Transparent", "Permissive", &opening, Some("admits port 15472")),
+        ("Transparent", "Strict", &opening, None),
+        ("HostsFile", "Strict", &restored, Some("admits port 15472 in the ingress of deploy/web (rule 2")),
+        ("HostsFile", "Strict", &udp, Some("blocks port 15472")),
+        ("HostsFile", "Strict", &json!({"ingress": [{"ports": [{"protocol": "TCP"}]}]}), None),
+        (
+            "HostsFile",
+            "Strict",
+            &json!({"podSelector": {"matchLabels": {"app": "other"}}, "ingress": [{"ports": app}]}),
+            None,
+        ),
+        ("Transparent", "Strict", &json!({"policyTypes": ["Egress"]}), Some("operator's port 8443")),
+        ("Transparent", "Strict", &json!({"egress": [{"to": local}]}), Some("operator's port 8443")),
+        ("Transparent", "Strict", &json!({"egress": [{"ports": [{"port": 8443}, {"port": 80}]}]}), None),
+        (
+            "HostsFile",
+            "Strict",
+            &json!({"egress": [{"ports": [{"port": 8443}, {"port": 80}]}]}),
+            Some("blocks port 15472 in the egress"),
+        ),
     ] {
-        let parse =
-            |spec| serde_json::from_value(json!({"metadata": {"name": "lock"}, "spec": spec})).unwrap();
-        let policies: Vec<NetworkPolicy> = specs.iter().map(parse).collect();
-        let found = blocking::describe_blocking(&policies, &[&pod("web", "web")]);
-        let prefix =
-            expected.map(|side| format!("NetworkPolicy lock blocks port 15472 in the {side} of web"));
-        assert_eq!(found.first().and_then(|text| text.split(',').next()), prefix.as_deref(), "{specs:?}");
+        let survey = survey(capture, &json!({"mode": mode, "allow": allow}), &[]);
+        let policy = serde_json::from_value(json!({"metadata": {"name": "lock"}, "spec": spec})).unwrap();
+        assert_findings(
+            &check_network_policies(None, "shop", vec![policy], &[&survey.pods[0]]).await,
+            expected.as_slice(),
+        );
     }
 }
 
@@ -60,25 +112,103 @@ fn suggestion_opens_ports_only_for_their_account() {
 
 #[test]
 fn predicts_calls_that_strict_would_break() {
-    let edge = |direction: &str, peer: &str, service: &str, port: u16, transport: &str| {
-        json!({
-            "direction": direction, "peer": peer, "service": service, "port": port, "protocol": "Http", "transport": transport,
-        })
-    };
     let edges = [
-        edge("Inbound", "shop/web", "shop/cart", 80, "Tls"),
-        edge("Inbound", "shop/batch", "shop/cart", 80, "Tls"),
-        edge("Inbound", "10.0.0.7", "", 9090, "Bypassed"),
-        edge("Outbound", "", "shop/db", 5432, "Blocked"),
-        edge("Outbound", "", "shop/legacy", 80, "Refused"),
+        inbound("shop/front", "web", json!({})),
+        inbound("shop/batch", "web", json!({})),
+        anonymous("10.0.0.7", 9090, "Plaintext"),
+        anonymous("10.0.0.7", 8080, "Plaintext"),
+        outbound("db", json!({"peer": "", "transport": "Blocked"})),
+        outbound("legacy", json!({"peer": "", "transport": "Refused"})),
     ];
-    let report = serde_json::from_value(json!({"account": "shop/cart", "edges": edges})).unwrap();
-    let mesh = json!({"allow": [{"to": ["cart"], "from": ["shop/web"]}], "open": [{"ports": [9090]}], "exclude": ["legacy"]});
-    assert_eq!(
-        Vec::from_iter(unready_calls(report, &serde_json::from_value(mesh).unwrap(), "shop")),
-        [
-            "mesh.allow denies the calls from shop/batch to port 80",
-            "plaintext call to shop/db:5432 (port 15472 is blocked)"
-        ]
+    let mesh = json!({"mode": "Strict", "allow": [{"to": ["web"], "from": ["./front"]}], "open": [{"ports": [9090]}], "exclude": ["legacy"]});
+    let mut survey = survey("Transparent", &mesh, &edges);
+    survey.add_pod(testing::pod("legacy", 2, ""), None);
+    assert_findings(
+        &calls::check_proposed_calls(&survey, "shop", &[&survey.pods[0]]),
+        &[
+            "BAD   not ready for Strict mode: the calls from 10.0.0.7 to deploy/web:8080 are plaintext",
+            "shop/db:8080 are plain (blocked)",
+            "mesh.allow denies the calls from sa/batch",
+        ],
+    );
+}
+
+#[test]
+fn unapplied_request_rules_are_not_confirmed() {
+    let mut survey =
+        survey("Transparent", &json!({}), &[inbound("shop/front", "web", json!({"requests": 1}))]);
+    let mesh = json!({"mode": "Strict", "allow": [{"to": ["web"], "from": ["./*"], "requests": [{"method": "GET"}]}]});
+    for expected in [Some("possibly not ready"), None] {
+        survey.set_mesh(&mesh);
+        assert_findings(
+            &calls::check_proposed_calls(&survey, "shop", &[&survey.pods[0]]),
+            expected.as_slice(),
+        );
+    }
+}
+
+#[test]
+fn reports_rejections_or_that_they_are_unknown() {
+    for (capture, edge, expected) in [
+        ("Transparent", Some(anonymous("10.0.0.7", 8080, "Rejected")), Some("were rejected")),
+        ("Transparent", None, None),
+        ("Filtered", None, Some("note  plaintext is only sampled")),
+    ] {
+        let survey = survey(capture, &json!({"mode": "Strict"}), edge.as_slice());
+        assert_findings(
+            &calls::check_current_calls(&survey, "shop", &[&survey.pods[0]]),
+            expected.as_slice(),
+        );
+    }
+}
+
+#[test]
+fn exposed_service_needs_plaintext_rule() {
+    let ingress = json!({"metadata": {"name": "site"}, "spec": {"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}}});
+    let ingresses = [serde_json::from_value(ingress).unwrap()];
+    let balancer = json!({"type": "LoadBalancer"});
+    for (mut spec, mut mesh, expected) in [
+        (
+            balancer.clone(),
+            json!({"open": [{"ports": [80]}]}),
+            Some("Service web (type LoadBalancer) at port 8081"),
+        ),
+        (balancer.clone(), json!({"open": [{"ports": [8081]}]}), None),
+        (
+            balancer,
+            json!({"allow": [{"to": ["web"], "networks": ["10.8.0.0/16"], "ports": ["health"]}]}),
+            None,
+        ),
+        (json!({"type": "NodePort"}), json!({}), Some("BAD")),
+        (json!({"externalIPs": ["203.0.113.1"]}), json!({}), Some("BAD")),
+        (json!({}), json!({"exclude": ["web"]}), Some("in mesh.exclude")),
+        (json!({}), json!({}), Some("behind Ingress site")),
+    ] {
+        mesh["mode"] = json!("Strict");
+        spec["ports"] = json!([{"port": 80, "targetPort": "health"}]);
+        let mut survey = survey("Transparent", &mesh, &[]);
+        add_service(&mut survey, "web", spec);
+        assert_findings(&check_exposed_ports(&survey, &[&survey.pods[0]], &ingresses), expected.as_slice());
+    }
+}
+
+#[test]
+fn reports_gaps_in_coverage() {
+    let check = |survey: &MeshSurvey| check_coverage(survey, "shop", &[&survey.pods[0]]);
+    assert_findings(&check(&survey("HostsFile", &json!({}), &[])), &["the pod's own address"]);
+    let upgraded = survey("Filtered", &json!({"mode": "Strict"}), &[]);
+    assert_findings(&check(&upgraded), &["the pod's own address", "note  no rule names ServiceAccount web"]);
+    let mut survey = survey("Transparent", &json!({"mode": "Strict", "default": "Deny"}), &[]);
+    add_service(
+        &mut survey,
+        "a",
+        json!({"clusterIPs": ["10.96.0.9"], "ports": [{"port": 8081, "appProtocol": "http"}]}),
+    );
+    assert_findings(&check(&survey), &[]);
+    let ports = json!([{"port": 80, "targetPort": "health", "appProtocol": "tcp"}]);
+    add_service(&mut survey, "b", json!({"clusterIPs": ["203.0.113.1"], "ports": ports}));
+    assert_findings(
+        &check(&survey),
+        &["port 8081 as HTTP, but Service shop/b", "BAD   calls to Service shop/b (203.0.113.1)"],
     );
 }
