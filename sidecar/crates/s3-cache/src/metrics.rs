@@ -60,13 +60,19 @@ pub(super) enum EvictionReason {
     Outdated,
     /// The object failed verification.
     Corrupt,
-    /// The object was among the least recently used.
+    /// The object had to make room for others.
     Unused,
+    /// The disk had room, but its index in memory did not.
+    IndexFull,
 }
 
 impl EvictionReason {
-    const ALL: [(Self, &str); 3] =
-        [(Self::Outdated, "outdated"), (Self::Corrupt, "damaged"), (Self::Unused, "unused")];
+    const ALL: [(Self, &str); 4] = [
+        (Self::Outdated, "outdated"),
+        (Self::Corrupt, "damaged"),
+        (Self::Unused, "unused"),
+        (Self::IndexFull, "index-full"),
+    ];
 }
 
 /// The counters of one store.
@@ -179,7 +185,7 @@ crds::metrics! {
         "Compare with the bytes read: a cache that writes more than it reads is not paying off";
 
     EVICTED: Counter = "sidecar_cache_evicted", STORE_REASON_LABELS,
-        "Objects that this sidecar evicted from the store: `outdated`, `damaged`, or `unused` (least recently used)",
+        "Objects that this sidecar evicted from the store: `outdated`, `damaged`, `unused` (to free space), or `index-full` (to free memory, which calls for more `fillMemory`)",
         "When `damaged` grows: something else is writing under the cache's name, or the store is losing data";
 
     STORED_BYTES: Gauge = "sidecar_cache_stored_bytes", STORE_LABELS,

@@ -24,39 +24,69 @@ pub(super) struct IndexEntry {
     pub(super) spans: Vec<ExtentSpan>,
 }
 
-pub(super) fn encode(entries: impl IntoIterator<Item = IndexEntry>) -> Vec<u8> {
-    let mut bytes = MAGIC.to_vec();
-    for IndexEntry { key, version, spans } in entries {
-        bytes.put_slice(&key.0);
-        bytes.put_slice(&version.id);
-        bytes.put_u64(version.size);
-        bytes.put_u64(version.modified);
-        bytes.put_u8(version.has_complete_headers.into());
-        // The limits on heads and on a segment's metadata keep both counts far below 2^32.
-        bytes.put_u32(version.response_headers.len() as u32);
-        bytes.put_slice(&version.response_headers);
-        bytes.put_u32(spans.len() as u32);
-        for span in spans {
-            bytes.put_u64(span.start);
-            bytes.put_u64(span.position);
-            bytes.put_u32(span.length);
-            bytes.put_u32(span.crc);
-        }
+/// The place of an entry in its file. The checksum is kept only in memory, to verify the entry by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct EntryLocation {
+    pub(super) offset: u32,
+    pub(super) length: u32,
+    crc: u32,
+}
+
+impl EntryLocation {
+    fn new(offset: usize, entry: &[u8]) -> Self {
+        Self { offset: offset as u32, length: entry.len() as u32, crc: crc32fast::hash(entry) }
     }
+}
+
+/// Returns the file and the location of each entry.
+pub(super) fn encode(entries: impl IntoIterator<Item = IndexEntry>) -> (Vec<u8>, Vec<EntryLocation>) {
+    let mut bytes = MAGIC.to_vec();
+    let locations = entries.into_iter().map(|entry| encode_entry(&entry, &mut bytes)).collect();
     bytes.put_u32(crc32fast::hash(&bytes));
-    bytes
+    (bytes, locations)
+}
+
+fn encode_entry(IndexEntry { key, version, spans }: &IndexEntry, bytes: &mut Vec<u8>) -> EntryLocation {
+    let offset = bytes.len();
+    bytes.put_slice(&key.0);
+    bytes.put_slice(&version.id);
+    bytes.put_u64(version.size);
+    bytes.put_u64(version.modified);
+    bytes.put_u8(version.has_complete_headers.into());
+    // The limits on heads and on a segment's metadata keep both counts far below 2^32.
+    bytes.put_u32(version.response_headers.len() as u32);
+    bytes.put_slice(&version.response_headers);
+    bytes.put_u32(spans.len() as u32);
+    for span in spans {
+        bytes.put_u64(span.start);
+        bytes.put_u64(span.position);
+        bytes.put_u32(span.length);
+        bytes.put_u32(span.crc);
+    }
+    EntryLocation::new(offset, &bytes[offset..])
+}
+
+pub(super) fn is_stored_at(entry: &IndexEntry, location: EntryLocation) -> bool {
+    encode_entry(entry, &mut Vec::with_capacity(location.length as usize)).crc == location.crc
 }
 
 /// Returns `None` if the file is damaged.
-pub(super) fn decode(file: &[u8]) -> Option<Vec<IndexEntry>> {
+pub(super) fn decode(file: &[u8]) -> Option<Vec<(IndexEntry, EntryLocation)>> {
     let (content, crc) = file.split_last_chunk()?;
     let mut rest =
         content.strip_prefix(MAGIC).filter(|_| crc32fast::hash(content) == u32::from_be_bytes(*crc))?;
     let mut entries = Vec::new();
     while !rest.is_empty() {
-        entries.push(decode_entry(&mut rest)?);
+        let offset = content.len() - rest.len();
+        let entry = decode_entry(&mut rest)?;
+        entries.push((entry, EntryLocation::new(offset, &content[offset..content.len() - rest.len()])));
     }
     Some(entries)
+}
+
+/// Decodes the bytes that were read from `location`. Returns `None` if they are damaged.
+pub(super) fn decode_at(mut bytes: &[u8], location: EntryLocation) -> Option<IndexEntry> {
+    (crc32fast::hash(bytes) == location.crc).then(|| decode_entry(&mut bytes))?
 }
 
 fn decode_entry(bytes: &mut &[u8]) -> Option<IndexEntry> {

@@ -3,8 +3,11 @@
 
 use std::{collections::HashSet, io, path::Path};
 
-use super::slot::SlotFiles;
-use crate::{CacheKey, CacheUsage, VerifyReport};
+use super::{
+    index::{self, KeyPrefix},
+    slot::SlotFiles,
+};
+use crate::{CacheUsage, VerifyReport};
 
 /// Slots are at `NAME/LISTENER/SLOT` below the configured directory.
 const MAX_SLOT_DEPTH: u32 = 3;
@@ -67,14 +70,14 @@ impl DiskDirectory {
     }
 }
 
-fn indexed_keys(slot: &SlotFiles, number: u64) -> impl Iterator<Item = CacheKey> {
-    slot.read_index(number).unwrap_or_default().into_iter().map(|entry| entry.key)
+fn indexed_keys(slot: &SlotFiles, number: u64) -> impl Iterator<Item = KeyPrefix> {
+    slot.read_index(number).unwrap_or_default().into_iter().map(|(entry, _)| index::prefix(&entry.key))
 }
 
 fn is_segment_intact(slot: &SlotFiles, number: u64) -> io::Result<bool> {
     let entries = slot.read_index(number)?;
     let file = slot.open_data_file(number)?;
-    for span in entries.iter().flat_map(|entry| &entry.spans) {
+    for span in entries.iter().flat_map(|(entry, _)| &entry.spans) {
         if !span.is_intact(&file)? {
             return Ok(false);
         }

@@ -5,7 +5,9 @@
 //! recovers its objects. [Reads](read) run on the caller's thread while the bytes are in the page cache.
 
 mod fill;
+mod index;
 mod index_file;
+mod loading;
 mod location;
 mod maintenance;
 mod object;
@@ -43,7 +45,7 @@ use crate::{CacheKey, CacheStoreMetrics, ObjectVersion, StoreError, metrics::Aba
 /// The disk counts as hung if the writer thread has made no progress for this long.
 const WRITER_HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One listener's cache on disk. Its methods can be called from any thread and never wait for the disk.
+/// One listener's cache on disk. Its methods can be called from any thread and never block it.
 pub struct DiskCache {
     store: Arc<DiskStore>,
     /// The writer thread exits once this sender and those of all fills are dropped.
@@ -86,9 +88,23 @@ impl DiskCache {
         let _ = self.store.is_loaded.subscribe().wait_for(|is_loaded| *is_loaded).await;
     }
 
-    /// Returns the version of an object that is stored or being stored.
+    /// Returns the version of an object that is stored or being stored, unless it [is unloaded](Self::is_unloaded).
     pub fn lookup(&self, key: &CacheKey) -> Option<Arc<DiskObject>> {
-        self.store.objects.read().get(key).cloned()
+        let object = Arc::clone(self.store.index.read().get(key)?);
+        object.last_used_ms.store(self.store.now_ms(), Relaxed);
+        Some(object)
+    }
+
+    /// Returns `true` if an object is stored, but must be [loaded](Self::load) before it can be used.
+    pub fn is_unloaded(&self, key: &CacheKey) -> bool {
+        self.store.index.read().is_unloaded(key)
+    }
+
+    /// Reads an object's headers and extents into memory.
+    pub async fn load(&self, key: CacheKey) {
+        if self.are_reads_enabled() {
+            loading::load(&self.store, key).await;
+        }
     }
 
     /// Starts reading `range`. Returns `None` if the disk is failing or some bytes are neither stored nor

@@ -11,17 +11,26 @@ use std::{
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
-use super::segment::{Extent, ExtentSpan, MAX_EXTENT_BYTES, Segment, SegmentPin, Verification};
+use super::{
+    index_file::IndexEntry,
+    segment::{Extent, MAX_EXTENT_BYTES, Segment, SegmentPin, Verification},
+};
 use crate::{CacheKey, ObjectVersion, VersionId};
 
 /// A read waits for a fill only if the fill is at most this far from the bytes that the read needs first.
 const MAX_FILL_DISTANCE_BYTES: u64 = 8 << 20;
+
+/// The memory of an object without its response headers, and of an extent. Both exceed the size in the index
+/// file, so they also count against the capacity.
+const OBJECT_METADATA_BYTES: u64 = 384;
+pub(super) const EXTENT_METADATA_BYTES: u64 = 96;
 
 pub struct DiskObject {
     pub(super) key: CacheKey,
     id: VersionId,
     /// Whether the object is listed in index files.
     pub(super) is_persistent: bool,
+    pub(super) last_used_ms: AtomicU64,
     state: RwLock<ObjectState>,
     /// Wakes the reads that wait for a fill.
     pub(super) fill_progressed: Notify,
@@ -55,7 +64,14 @@ impl DiskObject {
         let id = version.id;
         let state =
             ObjectState { version, needs_revalidation: false, extents: Vec::new(), fills: Vec::new() };
-        Self { key, id, is_persistent, state: RwLock::new(state), fill_progressed: Notify::new() }
+        Self {
+            key,
+            id,
+            is_persistent,
+            last_used_ms: AtomicU64::new(0),
+            state: RwLock::new(state),
+            fill_progressed: Notify::new(),
+        }
     }
 
     pub fn id(&self) -> VersionId {
@@ -193,16 +209,44 @@ impl DiskObject {
         }
     }
 
-    /// Forgets all extents in a segment.
-    pub(super) fn remove_extents_in(&self, segment: &Arc<Segment>) {
-        self.state.write().extents.retain(|extent| !Arc::ptr_eq(&extent.segment, segment));
+    /// Forgets all extents in a segment. Returns `false` if there were none.
+    pub(super) fn remove_extents_in(&self, segment: &Arc<Segment>) -> bool {
+        self.state.write().extents.extract_if(.., |extent| Arc::ptr_eq(&extent.segment, segment)).count() > 0
     }
 
-    pub(super) fn spans_in(&self, segment: &Arc<Segment>) -> Vec<ExtentSpan> {
+    pub(super) fn entry_for(&self, segment: &Arc<Segment>) -> IndexEntry {
         let state = self.state.read();
         let extents = state.extents.iter().filter(|extent| Arc::ptr_eq(&extent.segment, segment));
-        extents.map(|extent| extent.span).collect()
+        IndexEntry {
+            key: self.key,
+            version: state.version.clone(),
+            spans: extents.map(|extent| extent.span).collect(),
+        }
     }
+
+    /// Adds the extents of an entry that overlap no others. Returns `false` if it describes another version.
+    pub(super) fn add_entry(&self, segment: &Arc<Segment>, entry: &IndexEntry) -> bool {
+        if entry.version.id != self.id {
+            return false;
+        }
+        for &span in &entry.spans {
+            if self.first_gap(span.start..span.end()) == Some(span.start..span.end()) {
+                self.insert(Extent { span, segment: Arc::clone(segment), verification: None });
+            }
+        }
+        true
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let state = self.state.read();
+        metadata_bytes(&state.version, state.extents.len())
+    }
+}
+
+pub(super) fn metadata_bytes(version: &ObjectVersion, extent_count: usize) -> u64 {
+    OBJECT_METADATA_BYTES
+        + version.response_headers.len() as u64
+        + extent_count as u64 * EXTENT_METADATA_BYTES
 }
 
 impl ObjectState {

@@ -5,15 +5,15 @@ use std::{
     collections::BTreeSet,
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, Read, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
-use super::index_file::{self, IndexEntry};
+use super::index_file::{self, EntryLocation, IndexEntry};
 
 const LOCK_FILE: &str = "lock";
 const TEMP_FILE: &str = "index.new";
-/// Index files are much smaller than this, so a larger one is damaged.
+/// Index files are smaller than this, so a larger one is damaged.
 const MAX_INDEX_FILE_BYTES: u64 = 16 << 20;
 
 /// The files of a slot, which may belong to another process.
@@ -118,7 +118,7 @@ impl SlotFiles {
     }
 
     /// Reads a segment's index. Fails with `InvalidData` if it is damaged.
-    pub(super) fn read_index(&self, number: u64) -> io::Result<Vec<IndexEntry>> {
+    pub(super) fn read_index(&self, number: u64) -> io::Result<Vec<(IndexEntry, EntryLocation)>> {
         let mut content = Vec::new();
         File::open(self.index_path(number))?.take(MAX_INDEX_FILE_BYTES).read_to_end(&mut content)?;
         index_file::decode(&content).ok_or_else(|| io::ErrorKind::InvalidData.into())
@@ -137,9 +137,16 @@ impl SlotFiles {
         self.0.join(format!("{number}.data"))
     }
 
-    fn index_path(&self, number: u64) -> PathBuf {
+    pub(super) fn index_path(&self, number: u64) -> PathBuf {
         self.0.join(format!("{number}.index"))
     }
+}
+
+/// Reads one entry of an index file. Fails with `InvalidData` if it is damaged.
+pub(super) fn read_index_entry(path: &Path, location: EntryLocation) -> io::Result<IndexEntry> {
+    let mut bytes = vec![0; location.length as usize];
+    File::open(path)?.read_exact_at(&mut bytes, location.offset.into())?;
+    index_file::decode_at(&bytes, location).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 fn private_file() -> OpenOptions {

@@ -1,10 +1,12 @@
 //! The state of a disk tier that the writer thread, fills and reads share.
 
 use std::{
-    collections::HashMap,
     io,
     ops::Range,
-    sync::{Arc, Once, atomic::AtomicU64},
+    sync::{
+        Arc, Once,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -16,8 +18,10 @@ use tokio::{
 };
 
 use super::{
+    index::Index,
     location::DiskSettings,
     object::{DiskObject, FillProgress},
+    segment::Segment,
 };
 use crate::{
     CacheKey, CacheStoreMetrics, ObjectVersion, StoreError,
@@ -31,10 +35,38 @@ const MAX_READ_THREADS: usize = 4;
 /// for a thread.
 const MIN_IO_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A `fillMemory` above this value raises the limits of the index in proportion.
+const MIN_INDEX_SCALE_BYTES: u64 = 32 << 20;
+
+#[derive(Clone, Copy)]
+pub(super) struct IndexLimits {
+    scale_bytes: u64,
+}
+
+impl IndexLimits {
+    /// Returns the memory for listings, which is enough for 1.4 million by default.
+    pub(super) fn listing_bytes(self) -> u64 {
+        self.scale_bytes.saturating_mul(2)
+    }
+
+    /// Returns the memory for loaded objects, which give way as the listings grow.
+    pub(super) fn loaded_bytes(self, listing_bytes: u64) -> u64 {
+        self.scale_bytes.saturating_sub(listing_bytes).max(self.scale_bytes / 3)
+    }
+
+    /// Returns the limit on segments, and so on open files, which is 256 by default. Each restart leaves a
+    /// partly filled segment behind.
+    pub(super) fn segments(self) -> u64 {
+        self.scale_bytes / (128 << 10)
+    }
+}
+
 pub(super) struct DiskStore {
     pub(super) settings: ArcSwap<DiskSettings>,
     /// The current version of each object. Lock this before an object's own lock.
-    pub(super) objects: RwLock<HashMap<CacheKey, Arc<DiskObject>>>,
+    pub(super) index: RwLock<Index>,
+    /// How much the loaded objects have grown since their memory was last added up.
+    pub(super) unchecked_growth_bytes: AtomicU64,
     pub(super) is_loaded: watch::Sender<bool>,
     pub(super) fill_memory_in_use: AtomicU64,
     /// When the writer thread last finished a step, per [`Self::now_ms`].
@@ -44,6 +76,7 @@ pub(super) struct DiskStore {
     pub(super) write_breaker: CircuitBreaker,
     pub(super) read_permits: Arc<Semaphore>,
     too_large_warning: Once,
+    index_full_warning: Once,
     runtime: Handle,
     opened_at: Instant,
 }
@@ -60,7 +93,8 @@ impl DiskStore {
         let name = settings.directory.display().to_string();
         Self {
             settings: ArcSwap::from_pointee(settings),
-            objects: RwLock::default(),
+            index: RwLock::default(),
+            unchecked_growth_bytes: AtomicU64::new(0),
             is_loaded: watch::Sender::new(false),
             fill_memory_in_use: AtomicU64::new(0),
             writer_heartbeat_ms: AtomicU64::new(0),
@@ -69,6 +103,7 @@ impl DiskStore {
             write_breaker: CircuitBreaker::new(name, "cache writes are disabled"),
             read_permits: Arc::new(Semaphore::new(MAX_READ_THREADS)),
             too_large_warning: Once::new(),
+            index_full_warning: Once::new(),
             runtime: Handle::current(),
             opened_at: Instant::now(),
         }
@@ -81,6 +116,10 @@ impl DiskStore {
 
     pub(super) fn io_timeout(&self) -> Duration {
         (self.settings.load().timeout * 4).max(MIN_IO_TIMEOUT)
+    }
+
+    pub(super) fn index_limits(&self) -> IndexLimits {
+        IndexLimits { scale_bytes: self.settings.load().fill_memory.max(MIN_INDEX_SCALE_BYTES) }
     }
 
     /// Runs `task` on a thread that may wait for the disk.
@@ -105,8 +144,8 @@ impl DiskStore {
         is_persistent: bool,
         range: Range<u64>,
     ) -> Option<FillRegistration> {
-        let mut objects = self.objects.write();
-        let object = match objects.get(&key).filter(|object| object.id() == version.id) {
+        let mut index = self.index.write();
+        let object = match index.get(&key).filter(|object| object.id() == version.id) {
             Some(object) => {
                 object.confirm(version);
                 Arc::clone(object)
@@ -115,30 +154,45 @@ impl DiskStore {
         };
         object.first_gap(range.clone())?;
         let progress = object.add_fill(range);
-        if objects.insert(key, Arc::clone(&object)).is_some_and(|previous| previous.id() != version.id) {
+        object.last_used_ms.store(self.now_ms(), Relaxed);
+        if !index.is_current(&object) && index.insert(Arc::clone(&object)) {
             self.stats.record_eviction(EvictionReason::Outdated);
         }
         Some(FillRegistration { store: Arc::clone(self), object, progress })
     }
 
-    pub(super) fn is_current(&self, object: &Arc<DiskObject>) -> bool {
-        self.objects.read().get(&object.key).is_some_and(|current| Arc::ptr_eq(current, object))
-    }
-
-    /// Removes the object under `key` if it `is_outdated`.
+    /// Removes the object under `key` if it `is_outdated`, or if that is unknown because it is not loaded.
     pub(super) fn remove_if(&self, key: &CacheKey, is_outdated: impl FnOnce(&DiskObject) -> bool) {
-        let mut objects = self.objects.write();
-        if objects.get(key).is_some_and(|object| is_outdated(object)) {
-            objects.remove(key);
+        let mut index = self.index.write();
+        if index.get(key).is_none_or(|object| is_outdated(object)) && index.remove(key) {
             self.stats.record_eviction(EvictionReason::Outdated);
         }
     }
 
     /// Removes an object of which nothing is stored or being stored. Returns `true` if it was removed.
     pub(super) fn remove_if_empty(&self, object: &Arc<DiskObject>) -> bool {
-        let mut objects = self.objects.write();
-        let is_current = objects.get(&object.key).is_some_and(|current| Arc::ptr_eq(current, object));
-        is_current && object.is_empty() && objects.remove(&object.key).is_some()
+        let mut index = self.index.write();
+        index.is_current(object) && object.is_empty() && index.remove(&object.key)
+    }
+
+    /// Removes a segment from all objects, and evicts those that have no other bytes.
+    pub(super) fn remove_segment(&self, segment: &Arc<Segment>, reason: EvictionReason) {
+        let mut objects = self.index.write().remove_segment(segment);
+        objects.retain(|object| object.remove_extents_in(segment) && self.remove_if_empty(object));
+        let unloaded: u64 = (0..=u8::MAX).map(|byte| self.index.write().remove_listings(segment, byte)).sum();
+        self.record_evictions(reason, objects.len() as u64 + unloaded);
+    }
+
+    pub(super) fn record_evictions(&self, reason: EvictionReason, count: u64) {
+        (0..count).for_each(|_| self.stats.record_eviction(reason));
+        if reason == EvictionReason::IndexFull {
+            self.index_full_warning.call_once(|| {
+                tracing::warn!(
+                    store = %self.settings.load().directory.display(),
+                    "the cache's index is full, so objects are evicted although the disk has room; raise fillMemory"
+                );
+            });
+        }
     }
 
     pub(super) fn record_abandoned_fill(&self, reason: AbandonReason) {

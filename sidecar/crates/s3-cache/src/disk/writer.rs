@@ -1,7 +1,7 @@
 //! The thread that owns a disk tier's files: it recovers them, appends to them, indexes and evicts them.
 
 use std::{
-    collections::HashSet,
+    collections::HashMap,
     io, mem,
     ops::Range,
     sync::{
@@ -16,8 +16,9 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    index_file::{self, IndexEntry},
-    object::DiskObject,
+    index_file::{self, EntryLocation},
+    loading,
+    object::{DiskObject, EXTENT_METADATA_BYTES, metadata_bytes},
     segment::{Extent, ExtentSpan, Segment, Verification},
     slot::{LockedSlot, SlotFiles},
     store::{DiskStore, FillRegistration},
@@ -29,18 +30,13 @@ use crate::{
 
 /// A segment is sealed once it holds this fraction of the capacity.
 const SEGMENTS_PER_CAPACITY: u64 = 64;
-/// Limits the open files. Each restart leaves a partly filled segment behind.
-const MAX_SEGMENTS: usize = 256;
 /// Maximum number of processes that can share a directory.
 const MAX_SLOTS: u32 = 1024;
 
-/// Memory budget for the index. It grows with `fillMemory`.
-const MIN_METADATA_BUDGET_BYTES: u64 = 32 << 20;
-const MAX_SEGMENT_METADATA_BYTES: u64 = MIN_METADATA_BUDGET_BYTES / SEGMENTS_PER_CAPACITY;
-/// The memory of an object without its response headers, and of an extent. Both exceed the size in the index
-/// file, so they also count against the capacity.
-const OBJECT_METADATA_BYTES: u64 = 384;
-const EXTENT_METADATA_BYTES: u64 = 96;
+/// A segment is also sealed once its objects take this much memory, because only then can they be unloaded.
+const MAX_SEGMENT_METADATA_BYTES: u64 = 6 << 20;
+/// Each save rewrites the whole index file, so a large one is saved less often.
+const SAVED_METADATA_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Memory that a queued chunk needs besides its bytes.
 const CHUNK_OVERHEAD_BYTES: u64 = 1024;
 
@@ -78,19 +74,19 @@ pub(super) struct Writer {
     sealed: Vec<OwnedSegment>,
     /// The segment that is being appended to.
     active: Option<OwnedSegment>,
-    /// The addresses of the active segment's objects.
-    active_objects: HashSet<usize>,
+    /// The active segment's objects, by address.
+    active_objects: HashMap<usize, Arc<DiskObject>>,
     is_index_outdated: bool,
+    index_saved_at: Instant,
     next_number: u64,
     unsynced_segments: Vec<Weak<Segment>>,
     unsynced_bytes: u64,
     sync_requests: SyncSender<Vec<Weak<Segment>>>,
 }
 
-/// A segment with the objects that have extents in it.
+/// A segment and the space that it takes.
 struct OwnedSegment {
     segment: Arc<Segment>,
-    objects: Vec<Arc<DiskObject>>,
     data_bytes: u64,
     metadata_bytes: u64,
 }
@@ -134,8 +130,9 @@ impl Writer {
             slot: None,
             sealed: Vec::new(),
             active: None,
-            active_objects: HashSet::new(),
+            active_objects: HashMap::new(),
             is_index_outdated: false,
+            index_saved_at: Instant::now(),
             next_number: 0,
             unsynced_segments: Vec::new(),
             unsynced_bytes: 0,
@@ -215,39 +212,29 @@ impl Writer {
 
     /// Loads a segment's index. Returns `None` if the segment is of no use or exceeds the limits.
     fn recover_segment(&self, files: &SlotFiles, number: u64) -> io::Result<Option<OwnedSegment>> {
-        if self.exceeds_limits(0) {
+        let entries = files.read_index(number)?;
+        if let Some(reason) = self.exceeded_limit(0) {
+            self.store.record_evictions(reason, entries.len() as u64);
             return Ok(None);
         }
-        let entries = files.read_index(number)?;
+        if entries.is_empty() {
+            return Ok(None);
+        }
         let segment = Segment::new(number, files.open_data_file(number)?, 0)?;
         let data_bytes = segment.file.metadata()?.len();
-        let mut owned = OwnedSegment { segment, objects: Vec::new(), data_bytes, metadata_bytes: 0 };
-        for IndexEntry { key, version, mut spans } in entries {
-            owned.metadata_bytes +=
-                object_metadata_bytes(&version) + spans.len() as u64 * EXTENT_METADATA_BYTES;
-            spans.retain(|span| span.position + u64::from(span.length) <= data_bytes);
-            if spans.is_empty() {
-                continue;
+        let mut owned = OwnedSegment { segment, data_bytes, metadata_bytes: 0 };
+        self.store.index.write().add_segment(&owned.segment, files.index_path(number));
+        for (entry, location) in entries {
+            owned.metadata_bytes += metadata_bytes(&entry.version, entry.spans.len());
+            let mut index = self.store.index.write();
+            // Requests are already being served, so the object may be loaded.
+            if entry.spans.iter().any(|span| span.position + u64::from(span.length) <= data_bytes)
+                && index.get(&entry.key).is_none_or(|object| object.add_entry(&owned.segment, &entry))
+            {
+                index.add_listing(&entry.key, &owned.segment, location);
             }
-            let id = version.id;
-            let mut objects = self.store.objects.write();
-            let object = objects.entry(key).or_insert_with(|| {
-                // Evictions are not recorded on disk, so the object may have been invalidated.
-                let object = DiskObject::new(key, version, true);
-                object.require_revalidation();
-                Arc::new(object)
-            });
-            if object.id() != id {
-                continue;
-            }
-            for span in spans {
-                if object.first_gap(span.start..span.end()) == Some(span.start..span.end()) {
-                    object.insert(Extent { span, segment: Arc::clone(&owned.segment), verification: None });
-                }
-            }
-            owned.objects.push(Arc::clone(object));
         }
-        Ok((!owned.objects.is_empty()).then_some(owned))
+        Ok(Some(owned))
     }
 
     fn probe(&mut self) -> io::Result<()> {
@@ -292,7 +279,7 @@ impl Writer {
             self.seal();
             self.forget_deleted_files();
             if is_full {
-                self.evict_least_recently_used();
+                self.evict_segment(EvictionReason::Unused);
             }
             result = self.append(object, start, bytes);
         }
@@ -313,7 +300,7 @@ impl Writer {
     fn append(&mut self, object: &Arc<DiskObject>, start: u64, bytes: &[u8]) -> io::Result<bool> {
         self.open_slot()?;
         let length = bytes.len() as u64;
-        let object_bytes = object_metadata_bytes(&object.version());
+        let object_bytes = metadata_bytes(&object.version(), 0);
         if !self.make_room(length + object_bytes + EXTENT_METADATA_BYTES)? {
             return Ok(false);
         }
@@ -324,12 +311,7 @@ impl Writer {
                 let number = self.next_number;
                 self.next_number += 1;
                 let segment = Segment::new(number, self.slot()?.create_data_file(number)?, now_ms)?;
-                self.active.insert(OwnedSegment {
-                    segment,
-                    objects: Vec::new(),
-                    data_bytes: 0,
-                    metadata_bytes: 0,
-                })
+                self.active.insert(OwnedSegment { segment, data_bytes: 0, metadata_bytes: 0 })
             }
         };
         let position = active.data_bytes;
@@ -337,8 +319,8 @@ impl Writer {
         active.data_bytes += length;
         let epoch = active.segment.append(position, bytes)?;
         active.segment.last_used_ms.store(now_ms, Relaxed);
-        if self.active_objects.insert(Arc::as_ptr(object).addr()) {
-            active.objects.push(Arc::clone(object));
+        let previous_metadata_bytes = active.metadata_bytes;
+        if self.active_objects.insert(Arc::as_ptr(object).addr(), Arc::clone(object)).is_none() {
             active.metadata_bytes += object_bytes;
         }
         let span = ExtentSpan { start, position, length: length as u32, crc: crc32fast::hash(bytes) };
@@ -346,6 +328,7 @@ impl Writer {
         if object.insert(Extent { span, segment: Arc::clone(&active.segment), verification }) {
             active.metadata_bytes += EXTENT_METADATA_BYTES;
         }
+        loading::record_growth(&self.store, active.metadata_bytes - previous_metadata_bytes);
         self.is_index_outdated = true;
         self.store.stats.record_written_bytes(length);
         let is_full = active.disk_bytes() >= self.store.settings.load().capacity / SEGMENTS_PER_CAPACITY
@@ -373,45 +356,62 @@ impl Writer {
 
     /// Stops appending to the active segment, which makes it eligible for eviction.
     fn seal(&mut self) {
-        self.save_index();
+        let entries = self.write_index();
         self.is_index_outdated = false;
-        self.active_objects.clear();
-        if let Some(Err(error)) = self.active.as_ref().map(|active| active.segment.trim()) {
+        let Some(active) = self.active.take() else { return };
+        if mem::take(&mut self.active_objects).is_empty() {
+            return self.discard(&active, EvictionReason::Unused);
+        }
+        if let Err(error) = active.segment.trim() {
             tracing::debug!(%error, "failed to trim a cache segment");
         }
-        match self.active.take() {
-            Some(active) if active.objects.is_empty() => self.discard(&active),
-            active => self.sealed.extend(active),
+        if let Some(slot) = &self.slot {
+            self.store
+                .index
+                .write()
+                .add_segment(&active.segment, slot.files.index_path(active.segment.number));
         }
+        for (object, location) in entries {
+            let mut index = self.store.index.write();
+            if index.is_current(&object) {
+                index.add_listing(&object.key, &active.segment, location);
+            }
+        }
+        self.sealed.push(active);
     }
 
     fn save_index(&mut self) {
-        let (Some(active), Some(slot), true) = (&self.active, &self.slot, self.is_index_outdated) else {
-            return;
-        };
-        let objects =
-            active.objects.iter().filter(|object| object.is_persistent && self.store.is_current(object));
-        let entries = objects.map(|object| IndexEntry {
-            key: object.key,
-            version: object.version(),
-            spans: object.spans_in(&active.segment),
-        });
-        match slot.write_index(active.segment.number, &index_file::encode(entries)) {
-            Ok(()) => self.is_index_outdated = false,
-            Err(error) => self.store.record_write_failure(&error),
+        if self.is_index_outdated {
+            self.write_index();
         }
+    }
+
+    /// Writes the index file of the active segment, and returns the objects that it lists.
+    fn write_index(&mut self) -> Vec<(Arc<DiskObject>, EntryLocation)> {
+        let (Some(active), Some(slot)) = (&self.active, &self.slot) else { return Vec::new() };
+        let mut objects: Vec<_> = self.active_objects.values().cloned().collect();
+        objects.retain(|object| object.is_persistent && self.store.index.read().is_current(object));
+        let (content, locations) =
+            index_file::encode(objects.iter().map(|object| object.entry_for(&active.segment)));
+        if let Err(error) = slot.write_index(active.segment.number, &content) {
+            self.store.record_write_failure(&error);
+            return Vec::new();
+        }
+        self.is_index_outdated = false;
+        self.index_saved_at = Instant::now();
+        objects.into_iter().zip(locations).collect()
     }
 
     /// Evicts segments until `needed` more bytes fit. Returns `false` if reads in progress prevent that, and
     /// fails if the file system stays too full.
     fn make_room(&mut self, needed: u64) -> io::Result<bool> {
         while self.is_file_system_full(needed)? {
-            if !self.evict_abandoned_segment() && !self.evict_least_recently_used() {
+            if !self.evict_abandoned_segment() && !self.evict_segment(EvictionReason::Unused) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
-        while self.exceeds_limits(needed) {
-            if !self.evict_least_recently_used() {
+        while let Some(reason) = self.exceeded_limit(needed) {
+            if !self.evict_segment(reason) {
                 return Ok(false);
             }
         }
@@ -427,12 +427,15 @@ impl Writer {
         Ok(size > 0 && available < size / 100 * percent + needed)
     }
 
-    fn exceeds_limits(&self, needed: u64) -> bool {
-        let settings = self.store.settings.load();
-        let metadata_bytes: u64 = self.segments().map(|segment| segment.metadata_bytes).sum();
-        self.disk_bytes() + needed > settings.capacity
-            || metadata_bytes > settings.fill_memory.max(MIN_METADATA_BUDGET_BYTES)
-            || self.sealed.len() >= MAX_SEGMENTS
+    /// Returns why a segment must be evicted before `needed` more bytes are stored, if one must.
+    fn exceeded_limit(&self, needed: u64) -> Option<EvictionReason> {
+        if self.disk_bytes() + needed > self.store.settings.load().capacity {
+            return Some(EvictionReason::Unused);
+        }
+        let limits = self.store.index_limits();
+        let is_index_full = self.store.index.read().listing_bytes() > limits.listing_bytes()
+            || self.sealed.len() as u64 >= limits.segments();
+        is_index_full.then_some(EvictionReason::IndexFull)
     }
 
     fn segments(&self) -> impl Iterator<Item = &OwnedSegment> {
@@ -444,7 +447,7 @@ impl Writer {
     }
 
     /// Evicts one segment. Returns `false` if reads in progress need all of them.
-    fn evict_least_recently_used(&mut self) -> bool {
+    fn evict_segment(&mut self, reason: EvictionReason) -> bool {
         if self.sealed.is_empty() {
             self.seal();
         }
@@ -455,7 +458,7 @@ impl Writer {
             return false;
         };
         let evicted = self.sealed.remove(index);
-        self.discard(&evicted);
+        self.discard(&evicted, reason);
         true
     }
 
@@ -469,13 +472,8 @@ impl Writer {
     }
 
     /// Removes a segment from its objects and from the disk.
-    fn discard(&self, owned: &OwnedSegment) {
-        for object in &owned.objects {
-            object.remove_extents_in(&owned.segment);
-            if self.store.remove_if_empty(object) {
-                self.store.stats.record_eviction(EvictionReason::Unused);
-            }
-        }
+    fn discard(&self, owned: &OwnedSegment, reason: EvictionReason) {
+        self.store.remove_segment(&owned.segment, reason);
         if let Some(slot) = &self.slot {
             self.delete_files(&slot.files, owned.segment.number);
         }
@@ -491,12 +489,12 @@ impl Writer {
     fn forget_deleted_files(&mut self) {
         let is_slot_deleted = self.slot.take_if(|slot| slot.is_deleted()).is_some();
         let is_deleted = |owned: &OwnedSegment| is_slot_deleted || owned.segment.refresh_epoch().is_err();
-        if self.active.as_ref().is_some_and(is_deleted) {
-            self.is_index_outdated = false;
-            self.seal();
+        if let Some(active) = self.active.take_if(|active| is_deleted(active)) {
+            self.active_objects.clear();
+            self.discard(&active, EvictionReason::Unused);
         }
         let deleted: Vec<_> = self.sealed.extract_if(.., |owned| is_deleted(owned)).collect();
-        deleted.iter().for_each(|owned| self.discard(owned));
+        deleted.iter().for_each(|owned| self.discard(owned, EvictionReason::Unused));
     }
 
     fn run_maintenance(&mut self) {
@@ -504,8 +502,11 @@ impl Writer {
         // Give space back if other programs have filled the disk or the capacity was lowered. A lack of space
         // is reported by the next write.
         let _ = self.make_room(0);
-        self.save_index();
-        let objects = self.store.objects.read().len() as u64;
+        let metadata_bytes = self.active.as_ref().map_or(0, |active| active.metadata_bytes);
+        if self.index_saved_at.elapsed().as_secs() >= metadata_bytes / SAVED_METADATA_BYTES_PER_SECOND {
+            self.save_index();
+        }
+        let objects = self.store.index.read().object_count();
         self.store.stats.record_cleanup(
             self.disk_bytes(),
             objects,
@@ -518,10 +519,6 @@ impl OwnedSegment {
     fn disk_bytes(&self) -> u64 {
         self.data_bytes + self.metadata_bytes
     }
-}
-
-fn object_metadata_bytes(version: &crate::ObjectVersion) -> u64 {
-    OBJECT_METADATA_BYTES + version.response_headers.len() as u64
 }
 
 /// Flushes the dirty pages of each queued segment that still exists.

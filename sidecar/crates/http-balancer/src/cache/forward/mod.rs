@@ -58,6 +58,7 @@ pub(crate) async fn forward(
     if request.is_write() {
         return Box::pin(forwarder.handle_write(request.action)).await;
     }
+    forwarder.load_records().await;
     let exchange = match forwarder.serve_without_origin().await {
         Some(exchange) => exchange,
         None if forwarder.wants_only_cached() => return Err(ForwardError::Rejected(Rejection::NotCached)),
@@ -99,6 +100,18 @@ impl<'a> CacheForwarder<'a> {
 
     fn wants_only_cached(&self) -> bool {
         CacheControl::from_headers(&self.request().fields).only_if_cached
+    }
+
+    /// Brings the records that the request may select into memory.
+    async fn load_records(&self) {
+        if let Some(load) = self.storage.load(self.primary_key) {
+            self.client.deadlines.with_total_timeout(load).await;
+        }
+        let variant =
+            self.storage.object_record(&self.primary_key).and_then(|first| self.variant_key(&first));
+        if let Some(load) = variant.and_then(|key| self.storage.load(key)) {
+            self.client.deadlines.with_total_timeout(load).await;
+        }
     }
 
     /// Returns the record that the request selects, and points `self.key` at it. If the request's own variant

@@ -16,7 +16,7 @@ use std::{
 };
 
 use crds::config::{self, HttpListener};
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache as Map;
 use sidecar_s3_cache::{
@@ -331,6 +331,11 @@ impl Storage {
 
 /// Maintains the in-memory records of stored objects.
 impl Storage {
+    /// Starts reading an object's metadata from the disk, if it is stored there but is not in memory.
+    pub(super) fn load(&self, key: CacheKey) -> Option<BoxFuture<'_, ()>> {
+        self.disk().filter(|disk| disk.is_unloaded(&key)).map(|disk| disk.load(key).boxed())
+    }
+
     /// Returns the record of an object, building it from the disk tier's index if necessary.
     pub(super) fn object_record(&self, key: &CacheKey) -> Option<Arc<ObjectRecord>> {
         self.record_in_memory(key).or_else(|| {
@@ -381,6 +386,9 @@ impl Storage {
         if let Some(disk) = loading {
             let max_wait = MAX_LOAD_WAIT.saturating_sub(disk.time_since_open());
             let _ = timeout(max_wait, disk.wait_until_loaded()).await;
+            if let Some(load) = self.load(key) {
+                load.await;
+            }
             self.object_record(&key);
         }
         let lookup = self.start_index_lookup(key).zip(self.latency.max_lookup_wait());

@@ -1,3 +1,5 @@
+mod index;
+
 use std::{os::unix::fs::FileExt, path::Path};
 
 use bytes::Bytes;
@@ -21,6 +23,28 @@ fn resolve(local: &serde_json::Value, env: &[(&str, &str)]) -> Option<DiskSettin
     let cache: config::Cache = serde_json::from_value(json!({"name": "../a/b", "local": local})).unwrap();
     let get_env = |name: &str| env.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
     DiskSettings::resolve_with_env(&cache, "s3", get_env).ok().flatten()
+}
+
+fn numbered_key(number: u32) -> CacheKey {
+    CacheKey(ring::digest::digest(&ring::digest::SHA256, &number.to_be_bytes()).as_ref().try_into().unwrap())
+}
+
+async fn open(directory: &Path, capacity: &str) -> Arc<DiskCache> {
+    let settings = resolve(&json!({"directory": directory, "capacity": capacity}), &[]).unwrap();
+    let settings = DiskSettings { timeout: Duration::from_secs(20), ..settings };
+    let cache = DiskCache::open(settings, &CacheStoreMetrics::default()).unwrap();
+    cache.wait_until_loaded().await;
+    cache
+}
+
+async fn read_object(cache: &DiskCache, key: CacheKey) -> Option<Vec<u8>> {
+    if cache.is_unloaded(&key) {
+        cache.load(key).await;
+    }
+    let object = cache.lookup(&key)?;
+    let mut body = vec![0; object.version().size as usize];
+    cache.read(object, 0..body.len() as u64, true)?.read_all(&mut body).await.ok()?;
+    Some(body)
 }
 
 #[test]
@@ -49,8 +73,8 @@ fn injected_share_caps_capacity() {
 fn index_file_rejects_any_damage() {
     let span = ExtentSpan { start: 0, position: 7, length: 4, crc: 9 };
     let entries = || vec![IndexEntry { key: KEY, version: version(), spans: vec![span] }];
-    let encoded = index_file::encode(entries());
-    assert_eq!(index_file::decode(&encoded), Some(entries()));
+    let (encoded, locations) = index_file::encode(entries());
+    assert_eq!(index_file::decode(&encoded), Some(entries().into_iter().zip(locations).collect()));
     for offset in 0..encoded.len() {
         let mut changed = encoded.clone();
         changed[offset] ^= 1;
