@@ -4,6 +4,7 @@
 //! byte is ever overwritten. Each segment has an [index file](index_file), from which a restarted sidecar
 //! recovers its objects. [Reads](read) run on the caller's thread while the bytes are in the page cache.
 
+mod eviction;
 mod fill;
 mod index;
 mod index_file;

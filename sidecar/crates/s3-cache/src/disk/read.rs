@@ -111,6 +111,7 @@ impl DiskRead {
         {
             match extent.segment.read_cached(self.position_in(&extent).0, buffer) {
                 Ok(count) if count == buffer.len() => {
+                    self.current = Some((extent, self.started_at_ms));
                     self.advance(count);
                     return Ok(());
                 }
@@ -261,6 +262,10 @@ impl DiskRead {
 
     fn advance(&mut self, count: usize) {
         self.remaining.start += count as u64;
+        // Sharing a download does not show that its bytes will be needed again.
+        if let Some((extent, _)) = self.current.as_ref().filter(|_| !self.is_following_fill) {
+            extent.segment.read_bytes.fetch_add(count as u64, Relaxed);
+        }
         match self.is_following_fill {
             true => self.store.stats.record_coalesced_bytes(count as u64),
             false => self.store.stats.record_read(count as u64),

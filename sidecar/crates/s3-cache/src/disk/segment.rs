@@ -30,6 +30,8 @@ pub(super) struct Segment {
     pub(super) number: u64,
     pub(super) file: File,
     pub(super) last_used_ms: AtomicU64,
+    /// The bytes that were read since the eviction policy last reset this count.
+    pub(super) read_bytes: AtomicU64,
     /// Number of reads that need this segment, or [`EVICTED`].
     pin_count: AtomicU32,
     /// The file's [`stamp`] after the last known modification.
@@ -76,6 +78,7 @@ impl Segment {
             known_stamp: AtomicU64::new(stamp(&file.metadata()?)),
             file,
             last_used_ms: AtomicU64::new(last_used_ms),
+            read_bytes: AtomicU64::new(0),
             pin_count: AtomicU32::new(0),
             epoch: AtomicU32::new(0),
             stamp_lock: Mutex::new(()),

@@ -16,6 +16,7 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
+    eviction::{EvictionPolicy, OwnedSegment},
     index_file::{self, EntryLocation},
     loading,
     object::{DiskObject, EXTENT_METADATA_BYTES, metadata_bytes},
@@ -72,6 +73,7 @@ pub(super) struct Writer {
     store: Arc<DiskStore>,
     slot: Option<LockedSlot>,
     sealed: Vec<OwnedSegment>,
+    policy: EvictionPolicy,
     /// The segment that is being appended to.
     active: Option<OwnedSegment>,
     /// The active segment's objects, by address.
@@ -82,13 +84,6 @@ pub(super) struct Writer {
     unsynced_segments: Vec<Weak<Segment>>,
     unsynced_bytes: u64,
     sync_requests: SyncSender<Vec<Weak<Segment>>>,
-}
-
-/// A segment and the space that it takes.
-struct OwnedSegment {
-    segment: Arc<Segment>,
-    data_bytes: u64,
-    metadata_bytes: u64,
 }
 
 impl Chunk {
@@ -129,6 +124,7 @@ impl Writer {
             store: Arc::clone(store),
             slot: None,
             sealed: Vec::new(),
+            policy: EvictionPolicy::default(),
             active: None,
             active_objects: HashMap::new(),
             is_index_outdated: false,
@@ -222,7 +218,7 @@ impl Writer {
         }
         let segment = Segment::new(number, files.open_data_file(number)?, 0)?;
         let data_bytes = segment.file.metadata()?.len();
-        let mut owned = OwnedSegment { segment, data_bytes, metadata_bytes: 0 };
+        let mut owned = OwnedSegment::new(segment, data_bytes);
         self.store.index.write().add_segment(&owned.segment, files.index_path(number));
         for (entry, location) in entries {
             owned.metadata_bytes += metadata_bytes(&entry.version, entry.spans.len());
@@ -251,7 +247,7 @@ impl Writer {
         let mut offset = chunk.start;
         while let Some(gap) = object.first_gap(offset..end) {
             let bytes = &chunk.bytes[(gap.start - chunk.start) as usize..(gap.end - chunk.start) as usize];
-            if let Err(reason) = self.append_with_retry(object, gap.start, bytes) {
+            if let Err(reason) = self.append_with_retry(&chunk.registration, gap.start, bytes) {
                 if progress.is_shareable.swap(false, Relaxed) {
                     self.store.record_abandoned_fill(reason);
                 }
@@ -265,14 +261,14 @@ impl Writer {
 
     fn append_with_retry(
         &mut self,
-        object: &Arc<DiskObject>,
+        fill: &FillRegistration,
         start: u64,
         bytes: &[u8],
     ) -> Result<(), AbandonReason> {
         if !self.store.write_breaker.is_closed() {
             return Err(AbandonReason::StoreDown);
         }
-        let mut result = self.append(object, start, bytes);
+        let mut result = self.append(fill, start, bytes);
         if let Err(error) = &result {
             // The free space says nothing about quotas, so a write can fail despite `make_room`.
             let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
@@ -281,7 +277,7 @@ impl Writer {
             if is_full {
                 self.evict_segment(EvictionReason::Unused);
             }
-            result = self.append(object, start, bytes);
+            result = self.append(fill, start, bytes);
         }
         match result {
             Ok(true) => {
@@ -297,8 +293,9 @@ impl Writer {
     }
 
     /// Appends bytes to the active segment. Returns `false` if reads in progress prevent making room.
-    fn append(&mut self, object: &Arc<DiskObject>, start: u64, bytes: &[u8]) -> io::Result<bool> {
+    fn append(&mut self, fill: &FillRegistration, start: u64, bytes: &[u8]) -> io::Result<bool> {
         self.open_slot()?;
+        let object = &fill.object;
         let length = bytes.len() as u64;
         let object_bytes = metadata_bytes(&object.version(), 0);
         if !self.make_room(length + object_bytes + EXTENT_METADATA_BYTES)? {
@@ -311,7 +308,7 @@ impl Writer {
                 let number = self.next_number;
                 self.next_number += 1;
                 let segment = Segment::new(number, self.slot()?.create_data_file(number)?, now_ms)?;
-                self.active.insert(OwnedSegment { segment, data_bytes: 0, metadata_bytes: 0 })
+                self.active.insert(OwnedSegment::new(segment, 0))
             }
         };
         let position = active.data_bytes;
@@ -319,6 +316,7 @@ impl Writer {
         active.data_bytes += length;
         let epoch = active.segment.append(position, bytes)?;
         active.segment.last_used_ms.store(now_ms, Relaxed);
+        self.policy.record_write(active, fill, start..start + length);
         let previous_metadata_bytes = active.metadata_bytes;
         if self.active_objects.insert(Arc::as_ptr(object).addr(), Arc::clone(object)).is_none() {
             active.metadata_bytes += object_bytes;
@@ -451,13 +449,7 @@ impl Writer {
         if self.sealed.is_empty() {
             self.seal();
         }
-        // The keys are cached because reads change them during the sort.
-        self.sealed
-            .sort_by_cached_key(|owned| (owned.segment.last_used_ms.load(Relaxed), owned.segment.number));
-        let Some(index) = self.sealed.iter().position(|owned| owned.segment.try_begin_eviction()) else {
-            return false;
-        };
-        let evicted = self.sealed.remove(index);
+        let Some(evicted) = self.policy.take_victim(&mut self.sealed) else { return false };
         self.discard(&evicted, reason);
         true
     }
@@ -512,12 +504,6 @@ impl Writer {
             objects,
             sidecar_base::clock::now().unsigned_abs(),
         );
-    }
-}
-
-impl OwnedSegment {
-    fn disk_bytes(&self) -> u64 {
-        self.data_bytes + self.metadata_bytes
     }
 }
 

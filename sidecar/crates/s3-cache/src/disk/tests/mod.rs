@@ -1,3 +1,4 @@
+mod eviction;
 mod index;
 
 use std::{os::unix::fs::FileExt, path::Path};

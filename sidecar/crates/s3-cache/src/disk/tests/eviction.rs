@@ -1,0 +1,58 @@
+//! Replays access patterns against a cache of 8 MiB.
+
+use super::*;
+
+/// Reads each object, stores it after a miss, and returns the percentage of hits.
+async fn scan(cache: &DiskCache, numbers: Range<u32>, size_kib: u64) -> usize {
+    let size = size_kib << 10;
+    let mut hits = 0;
+    for key in numbers.clone().map(numbered_key) {
+        if read_object(cache, key).await.is_some() {
+            hits += 1;
+        } else {
+            let fill = cache.start_fill(key, &ObjectVersion { size, ..version() }, true, 0..size);
+            fill.unwrap().push(&vec![0; size as usize]);
+            cache.flush().await;
+        }
+        // The cache's clock counts milliseconds.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    hits * 100 / numbers.len()
+}
+
+#[tokio::test]
+async fn repeated_scan_larger_than_capacity_gets_hits() {
+    for (count, size_kib) in [(288, 32), (36, 256), (9, 1024)] {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = open(directory.path(), "8Mi").await;
+        // The second data set first has to displace the other one.
+        for (first, cold_scans) in [(0, 1), (1000, 2)] {
+            let mut hits = Vec::new();
+            for _ in 0..5 {
+                hits.push(scan(&cache, first..first + count, size_kib).await);
+            }
+            println!("objects of {size_kib} KiB: {hits:?}");
+            assert!(hits[cold_scans..].iter().all(|percent| *percent >= 60));
+        }
+    }
+}
+
+#[tokio::test]
+async fn single_scan_keeps_reused_objects() {
+    let directory = tempfile::tempdir().unwrap();
+    let cache = open(directory.path(), "8Mi").await;
+    scan(&cache, 100..200, 128).await;
+    scan(&cache, 0..32, 128).await;
+    scan(&cache, 0..32, 128).await;
+    scan(&cache, 200..400, 128).await;
+    scan(&cache, 400..410, 3000).await;
+    assert_eq!(scan(&cache, 0..32, 128).await, 100);
+}
+
+#[tokio::test]
+async fn full_cache_stores_large_object_in_one_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let cache = open(directory.path(), "8Mi").await;
+    scan(&cache, 100..200, 128).await;
+    assert_eq!([scan(&cache, 0..1, 4096).await, scan(&cache, 0..1, 4096).await], [0, 100]);
+}
