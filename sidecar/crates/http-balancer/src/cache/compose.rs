@@ -25,6 +25,14 @@ pub(super) const STATUS_HIT: &str = "sidecar; hit";
 /// `Cache-Status` of a response whose headers came from the origin and whose body was read from the store.
 pub(super) const STATUS_BODY_FROM_STORE: &str = "sidecar; fwd=stale; detail=body-from-store";
 
+/// Returns the `Cache-Status` of a response whose body comes from both the cache and the origin.
+pub(super) fn partial_hit_status(stored: bool) -> &'static str {
+    match stored {
+        true => "sidecar; fwd=partial; stored; detail=partial-hit",
+        false => "sidecar; fwd=partial; detail=partial-hit",
+    }
+}
+
 /// Why a request was served by the origin instead of the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MissReason {
@@ -164,12 +172,22 @@ pub(super) fn copy_version_headers(response: &ResponseHead) -> Option<ResponseHe
 
 /// Copies the headers that a grant repeats: those of the object for a HEAD, and otherwise the CORS headers.
 pub(super) fn copy_granted_headers(response: &ResponseHead, is_head: bool) -> Option<ResponseHead> {
-    let mut text = start_head(200, 0);
-    let is_granted = |name: &[u8]| match is_head {
+    copy_headers(response, |name| match is_head {
         true => !is_one_of(name, &["age", "cache-status", "server-timing", "x-amz-id-2", "x-amz-request-id"]),
         false => is_cors(name),
-    };
-    for (name, value) in response.fields.end_to_end().filter(|(name, _)| is_granted(name)) {
+    })
+}
+
+/// Copies the headers of the response for a gap that also apply to a larger range.
+pub(super) fn copy_gap_headers(response: &ResponseHead) -> Option<ResponseHead> {
+    copy_headers(response, |name| {
+        !has_prefix(name, "x-amz-checksum-") && !is_one_of(name, &["content-digest"])
+    })
+}
+
+fn copy_headers(response: &ResponseHead, is_copied: impl Fn(&[u8]) -> bool) -> Option<ResponseHead> {
+    let mut text = start_head(200, 0);
+    for (name, value) in response.fields.end_to_end().filter(|(name, _)| is_copied(name)) {
         write_header(&mut text, name, value);
     }
     text.extend_from_slice(b"\r\n");

@@ -11,6 +11,7 @@ use sidecar_core::balance::{AttemptOutcome, InFlightGuard};
 use sidecar_http_types::message::{GrpcStatus, ResponseHead};
 
 use super::{
+    body_plan::{BodyPlan, PartSource},
     grpc_call::{ClientDeadline, GrpcCallGuard},
     pinned::PinnedConnection,
     pool::{ConnectionPool, UpstreamConnection},
@@ -26,6 +27,8 @@ pub(crate) struct UpstreamExchange {
     source: ResponseSource,
     /// Receives a copy of the response body.
     body_tap: Option<Box<dyn BodyTap>>,
+    /// If set, the body consists of these parts instead of coming from `connection`.
+    plan: Option<Box<BodyPlan<Self>>>,
 }
 
 enum ResponseSource {
@@ -47,14 +50,23 @@ pub(crate) struct SelectedBackend {
 
 impl UpstreamExchange {
     pub(crate) fn from_backend(connection: Box<UpstreamConnection>, selected: SelectedBackend) -> Self {
-        Self { connection, source: ResponseSource::Backend(selected), body_tap: None }
+        Self { connection, source: ResponseSource::Backend(selected), body_tap: None, plan: None }
     }
 
     /// Creates an exchange whose response body is read from the cache.
     pub(crate) fn from_cache(body: CachedBodyStream, counters: &Arc<CacheCounters>) -> Self {
         let stream = BufferedStream::from_cached_body(body);
         let source = ResponseSource::Cache(Arc::clone(counters));
-        Self { connection: UpstreamConnection::unpooled(stream), source, body_tap: None }
+        Self { connection: UpstreamConnection::unpooled(stream), source, body_tap: None, plan: None }
+    }
+
+    /// Creates an exchange whose response body is only partly cached.
+    pub(crate) fn from_plan(plan: BodyPlan<Self>, counters: &Arc<CacheCounters>) -> Self {
+        Self { plan: Some(Box::new(plan)), ..Self::from_cache(CachedBodyStream::Buffered(None), counters) }
+    }
+
+    pub(crate) fn take_plan(&mut self) -> Option<Box<BodyPlan<Self>>> {
+        self.plan.take()
     }
 
     /// Also writes the response body to `copy`, to fill the cache.
@@ -73,7 +85,11 @@ impl UpstreamExchange {
 
     /// Returns when the request was sent to the backend, or `None` for a cached response.
     pub(crate) fn sent_at(&self) -> Option<Instant> {
-        self.selected_backend().map(|selected| selected.sent_at)
+        let Some(plan) = &self.plan else { return self.selected_backend().map(|selected| selected.sent_at) };
+        plan.parts.iter().find_map(|part| match &part.source {
+            PartSource::Open { exchange, .. } => exchange.sent_at(),
+            PartSource::Cached(_) | PartSource::Gap => None,
+        })
     }
 
     fn selected_backend(&self) -> Option<&SelectedBackend> {

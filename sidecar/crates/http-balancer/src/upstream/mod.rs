@@ -6,6 +6,7 @@
 
 mod attempt;
 mod attempt_history;
+mod body_plan;
 mod exchange;
 mod forward;
 mod grpc_call;
@@ -35,6 +36,7 @@ use sidecar_net::HopChain;
 use self::pool::{ConnectionPool, PoolContext};
 pub(super) use self::{
     attempt::ProgressTracker,
+    body_plan::{BodyPart, BodyPlan, PartSource, SpanSource},
     exchange::UpstreamExchange,
     forward::{ForwardError, ResumeContext, UpstreamRequest, forward},
     pinned::PinnedConnection,

@@ -1,5 +1,5 @@
-//! Resumes an interrupted response by requesting the rest of the same object version from another backend.
-//! Performs no I/O.
+//! Requests a missing part of a response from a backend: the rest of an interrupted body, or a gap between
+//! cached spans. Performs no I/O.
 //!
 //! A response is resumed only if the client cannot tell the difference, which requires a strong ETag. A
 //! signed `Range` header cannot be changed, so in that case the whole response is requested again and the
@@ -7,75 +7,94 @@
 
 use std::ops::Range;
 
-use sidecar_http_types::message::{Framing, Method, RequestHead, ResponseHead};
+use sidecar_http_types::message::{Framing, Method, RequestEdits, RequestHead, ResponseHead};
 
-/// Describes how to request and validate the rest of an interrupted response.
+use super::{Upstream, UpstreamRequest};
+
+/// Describes how to request and validate parts of a response. All ranges are within the object.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ResumePlan {
     etag: Vec<u8>,
-    /// Offset of the response's first byte within the object.
-    start_offset: u64,
-    /// Length of the original response body, in bytes.
-    body_len: u64,
+    /// The bytes of the client's response.
+    pub(crate) range: Range<u64>,
     /// Size of the whole object, in bytes.
     object_size: u64,
     /// Whether the client's request already has an `If-Match` header.
     has_if_match: bool,
     /// Whether the request's signature covers its `Range` header. If so, the range cannot be changed, and the
     /// response must be fetched again from its first byte.
-    is_range_signed: bool,
+    pub(crate) is_range_signed: bool,
+}
+
+/// The header edits that turn the client's request into one for a part.
+pub(crate) struct PartRequest<'a> {
+    original: UpstreamRequest<'a>,
+    omitted_headers: Vec<&'a str>,
+    extra_lines: Vec<u8>,
 }
 
 impl ResumePlan {
-    /// Returns `None` if the response cannot be resumed.
-    pub(crate) fn for_response(request: &RequestHead, response: &ResponseHead) -> Option<Self> {
-        let Framing::Length(length) = response.framing else { return None };
-        if request.method != Method::Get || request.framing != Framing::None || !can_use_if_match(request) {
-            return None;
-        }
-        let etag = response.fields.strong_etag()?;
-        let (start_offset, object_size) = match response.status {
-            200 => (0, length),
-            206 => {
-                let range = ContentRange::parse(response.fields.get("content-range")?)?;
-                (range.last - range.first + 1 == length).then_some((range.first, range.size))?
-            }
-            _ => return None,
-        };
-        let has_if_match = request.fields.get("if-match").is_some();
-        let is_range_signed = request.signature().covers(b"range");
-        Some(Self {
+    /// Returns `None` if the request cannot be repeated for one version.
+    pub(crate) fn new(
+        request: &RequestHead,
+        etag: &[u8],
+        range: Range<u64>,
+        object_size: u64,
+    ) -> Option<Self> {
+        let is_repeatable =
+            request.method == Method::Get && request.framing == Framing::None && can_use_if_match(request);
+        is_repeatable.then(|| Self {
             etag: etag.to_vec(),
-            start_offset,
-            body_len: length,
+            range,
             object_size,
-            has_if_match,
-            is_range_signed,
+            has_if_match: request.fields.get("if-match").is_some(),
+            is_range_signed: request.signature().covers(b"range"),
         })
     }
 
-    /// Returns the request header that [`Self::header_lines`] replaces, if any.
-    pub(crate) fn replaced_header(&self) -> Option<&'static str> {
-        (!self.is_range_signed).then_some("range")
+    /// Returns `None` if the response cannot be resumed.
+    pub(crate) fn for_response(request: &RequestHead, response: &ResponseHead) -> Option<Self> {
+        let (range, object_size) = match (response.status, response.framing) {
+            (200, Framing::Length(length)) => (0..length, length),
+            _ => body_range(response)?,
+        };
+        Self::new(request, response.fields.strong_etag()?, range, object_size)
     }
 
-    /// Returns how many bytes at the start of the new response the client already has.
-    pub(crate) fn bytes_to_skip(&self, received: u64) -> u64 {
-        if self.is_range_signed { received } else { 0 }
+    /// Allows changing a signed range if the sidecar replaces the signature, whichever backend it picks.
+    pub(crate) fn with_signers(mut self, upstream: &Upstream, request: &UpstreamRequest<'_>) -> Self {
+        if let Some(signers) = request.signers
+            && request.request.signature().is_in_authorization()
+            && !request.request.signature().is_presigned_url()
+            && upstream
+                .backends()
+                .picker
+                .backends
+                .iter()
+                .all(|backend| signers.for_site(&backend.site).is_some())
+        {
+            self.is_range_signed = false;
+        }
+        self
     }
 
-    /// Returns the framing of the body that remains after `received` bytes.
-    pub(crate) fn remaining_framing(&self, received: u64) -> Framing {
-        Framing::Length(self.body_len - received)
+    pub(crate) fn request_for<'a>(
+        &self,
+        part: &Range<u64>,
+        original: UpstreamRequest<'a>,
+    ) -> PartRequest<'a> {
+        let replaced = (!self.is_range_signed).then_some("range");
+        PartRequest {
+            original,
+            omitted_headers: original.edits.omitted_headers.iter().copied().chain(replaced).collect(),
+            extra_lines: [original.edits.extra_lines, &self.header_lines(part)].concat(),
+        }
     }
 
-    /// Returns the headers that request the rest of the body after `received` bytes.
-    pub(crate) fn header_lines(&self, received: u64) -> Vec<u8> {
-        let from = self.start_offset + received;
-        let to = self.start_offset + self.body_len - 1;
+    fn header_lines(&self, part: &Range<u64>) -> Vec<u8> {
         let mut lines = match self.is_range_signed {
             true => Vec::new(),
-            false => format!("Range: bytes={from}-{to}\r\n").into_bytes(),
+            false => format!("Range: bytes={}-{}\r\n", part.start, part.end - 1).into_bytes(),
         };
         if !self.has_if_match {
             lines.extend_from_slice(b"If-Match: ");
@@ -85,29 +104,32 @@ impl ResumePlan {
         lines
     }
 
-    /// Returns `true` if the original response was the whole object and `response` repeats it, as it does if
-    /// the backend does not support ranges.
-    pub(crate) fn is_repeated_by(&self, response: &ResponseHead) -> bool {
-        self.body_len == self.object_size
-            && response.status == 200
-            && body_range(response) == Some((0..self.object_size, self.object_size))
-            && response.fields.get("etag") == Some(&self.etag)
+    /// Returns the range of `response` if it is the exact answer to the request for `part`.
+    pub(crate) fn match_part(&self, response: &ResponseHead, part: &Range<u64>) -> Option<Range<u64>> {
+        self.match_range(response, if self.is_range_signed { &self.range } else { part })
     }
 
-    /// Returns `true` if `response` is the exact continuation after `received` bytes.
-    pub(crate) fn is_continued_by(&self, response: &ResponseHead, received: u64) -> bool {
-        let offset = received - self.bytes_to_skip(received);
-        let expected = ContentRange {
-            first: self.start_offset + offset,
-            last: self.start_offset + self.body_len - 1,
-            size: self.object_size,
+    /// Returns the range of `response` if it repeats the client's whole response, as it does if the backend
+    /// does not support ranges.
+    pub(crate) fn match_whole(&self, response: &ResponseHead) -> Option<Range<u64>> {
+        self.match_range(response, &self.range)
+    }
+
+    fn match_range(&self, response: &ResponseHead, expected: &Range<u64>) -> Option<Range<u64>> {
+        let (range, size) = body_range(response)?;
+        (range == *expected && size == self.object_size && response.fields.get("etag") == Some(&self.etag))
+            .then_some(range)
+    }
+}
+
+impl PartRequest<'_> {
+    pub(crate) fn as_upstream_request(&self) -> UpstreamRequest<'_> {
+        let edits = RequestEdits {
+            omitted_headers: &self.omitted_headers,
+            extra_lines: &self.extra_lines,
+            ..self.original.edits
         };
-        let range = response.fields.get("content-range").and_then(ContentRange::parse);
-        let is_full_object =
-            self.is_range_signed && response.status == 200 && self.body_len == self.object_size;
-        (response.status == 206 && range == Some(expected) || is_full_object)
-            && response.framing == Framing::Length(self.body_len - offset)
-            && response.fields.get("etag") == Some(&self.etag)
+        UpstreamRequest { edits, ..self.original }
     }
 }
 
@@ -224,11 +246,15 @@ mod tests {
     #[test]
     fn requests_remaining_range_with_if_match() {
         let full = resume_plan("GET / HTTP/1.1\r\n", FULL_RESPONSE).unwrap();
-        assert_eq!(full.header_lines(40), b"Range: bytes=40-99\r\nIf-Match: \"a\"\r\n");
+        assert_eq!(full.header_lines(&(40..100)), b"Range: bytes=40-99\r\nIf-Match: \"a\"\r\n");
         let partial =
             resume_plan("GET / HTTP/1.1\r\nRange: bytes=50-\r\nIf-Match: \"a\"\r\n", PARTIAL_RESPONSE)
                 .unwrap();
-        assert_eq!(partial.header_lines(4), b"Range: bytes=54-59\r\n", "the client's If-Match is kept");
+        assert_eq!(
+            partial.header_lines(&(54..60)),
+            b"Range: bytes=54-59\r\n",
+            "the client's If-Match is kept"
+        );
     }
 
     #[test]
@@ -246,7 +272,7 @@ mod tests {
         ] {
             let (_, response) =
                 parse_heads("GET / HTTP/1.1\r\nHost: a\r\n\r\n", &format!("HTTP/1.1 {response}\r\n\r\n"));
-            assert_eq!(full.is_continued_by(&response, 40), expected, "{response:?}");
+            assert_eq!(full.match_part(&response, &(40..100)).is_some(), expected, "{response:?}");
         }
     }
 
@@ -262,14 +288,13 @@ mod tests {
             (SIGNED.to_owned(), FULL_RESPONSE, FULL_RESPONSE.replace("200 OK", "206 X")),
         ] {
             let resume = resume_plan(&request, first).unwrap();
-            assert_eq!(resume.header_lines(4), b"If-Match: \"a\"\r\n");
-            assert_eq!((resume.replaced_header(), resume.bytes_to_skip(4)), (None, 4));
+            assert_eq!(resume.header_lines(&(54..60)), b"If-Match: \"a\"\r\n");
             let continues = |response: &str| {
                 let (_, response) = parse_heads(
                     &format!("{request}Host: a\r\n\r\n"),
                     &format!("HTTP/1.1 {response}\r\n\r\n"),
                 );
-                resume.is_continued_by(&response, 4)
+                resume.match_part(&response, &(54..60)) == Some(resume.range.clone())
             };
             assert!(continues(first) && !continues(&other) && !continues(&first.replace("\"a\"", "\"b\"")));
         }

@@ -19,12 +19,21 @@ pub struct DiskFill {
     offset: u64,
     chunk: Option<Chunk>,
     has_skipped_bytes: bool,
+    /// Whether the response continues beyond the bytes that may be stored.
+    pub(super) is_truncated: bool,
 }
 
 impl DiskFill {
     pub(super) fn new(registration: FillRegistration, commands: Sender<Command>) -> Self {
         let offset = registration.progress.received.load(Relaxed);
-        Self { registration: Arc::new(registration), commands, offset, chunk: None, has_skipped_bytes: false }
+        Self {
+            registration: Arc::new(registration),
+            commands,
+            offset,
+            chunk: None,
+            has_skipped_bytes: false,
+            is_truncated: false,
+        }
     }
 
     pub fn needs_more_bytes(&self) -> bool {
@@ -99,6 +108,8 @@ impl Drop for DiskFill {
         } else if self.needs_more_bytes() {
             progress.is_shareable.store(false, Relaxed);
             store.record_abandoned_fill(AbandonReason::IncompleteBody);
+        } else if self.is_truncated {
+            store.record_abandoned_fill(AbandonReason::TooLarge);
         } else {
             store.stats.record_fill(0);
         }

@@ -132,9 +132,27 @@ impl DiskCache {
         Some(DiskFill::new(registration, self.commands.clone()))
     }
 
+    /// Like [`Self::start_fill`], but stores the start of a range that is too large. Some clients request the
+    /// rest of a huge object, and hang up early.
+    pub fn start_range_fill(
+        &self,
+        key: CacheKey,
+        version: &ObjectVersion,
+        range: Range<u64>,
+    ) -> Option<DiskFill> {
+        let end = range.end.min(range.start.saturating_add(self.max_fill_bytes()));
+        let mut fill = self.start_fill(key, version, true, range.start..end)?;
+        fill.is_truncated = end < range.end;
+        Some(fill)
+    }
+
+    fn max_fill_bytes(&self) -> u64 {
+        self.store.settings.load().capacity / 2
+    }
+
     fn check_admission(&self, length: u64) -> Result<(), AbandonReason> {
         let settings = self.store.settings.load();
-        if length > settings.capacity / 2 {
+        if length > self.max_fill_bytes() {
             Err(AbandonReason::TooLarge)
         } else if !self.store.write_breaker.is_closed() || !self.are_reads_enabled() || self.is_writer_hung()
         {

@@ -138,17 +138,34 @@ impl DiskObject {
                 offset = extent.span.end();
                 continue;
             }
-            let is_close = |fill: &FillProgress| {
-                offset.max(needed_offset.min(fill.end))
-                    <= fill.received.load(Relaxed) + MAX_FILL_DISTANCE_BYTES
-            };
-            let fills = state.fills_covering(offset);
-            offset = fills
-                .filter(|fill| fill.is_shareable.load(Relaxed) && is_close(fill))
-                .map(|fill| fill.end)
-                .max()?;
+            offset = state.shared_fill_end(offset, needed_offset)?;
         }
         Some(pins)
+    }
+
+    /// Returns the first span of `range` that is stored or about to be, and that `is_wanted`.
+    pub fn find_span(
+        &self,
+        range: Range<u64>,
+        is_wanted: impl Fn(&Range<u64>) -> bool,
+    ) -> Option<Range<u64>> {
+        let state = self.state.read();
+        let mut start = range.start;
+        while start < range.end {
+            let mut end = start;
+            while end < range.end
+                && let Some(next) = state.available_end(end)
+            {
+                end = next.min(range.end);
+            }
+            if start < end && is_wanted(&(start..end)) {
+                return Some(start..end);
+            }
+            let next_extent = state.extents_from(end).first().map(|extent| extent.span.start);
+            let fills = state.fills.iter().map(|fill| fill.written.load(Relaxed));
+            start = fills.chain(next_extent).filter(|start| *start > end).min()?;
+        }
+        None
     }
 
     /// Returns the fill that will store the byte at `offset` first.
@@ -253,6 +270,22 @@ impl ObjectState {
     /// Returns the extents that end after `offset`.
     fn extents_from(&self, offset: u64) -> &[Extent] {
         &self.extents[self.extents.partition_point(|extent| extent.span.end() <= offset)..]
+    }
+
+    /// Returns the end of the extent or fill that has the byte at `offset`.
+    fn available_end(&self, offset: u64) -> Option<u64> {
+        let extent = self.extents_from(offset).first().filter(|extent| extent.span.start <= offset);
+        extent.map(|extent| extent.span.end()).or_else(|| self.shared_fill_end(offset, offset))
+    }
+
+    /// Returns how far a read at `offset` can follow a fill. See [`DiskObject::pin`] for `needed_offset`.
+    fn shared_fill_end(&self, offset: u64, needed_offset: u64) -> Option<u64> {
+        let is_close = |fill: &FillProgress| {
+            offset.max(needed_offset.min(fill.end)) <= fill.received.load(Relaxed) + MAX_FILL_DISTANCE_BYTES
+        };
+        let fills =
+            self.fills_covering(offset).filter(|fill| fill.is_shareable.load(Relaxed) && is_close(fill));
+        fills.map(|fill| fill.end).max()
     }
 
     fn fills_covering(&self, offset: u64) -> impl Iterator<Item = &Arc<FillProgress>> {

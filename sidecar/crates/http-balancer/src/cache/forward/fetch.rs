@@ -15,7 +15,7 @@ use super::{
 use crate::{
     cache::{
         collapse::MissRole,
-        compose::{self, MissReason},
+        compose::MissReason,
         control::CacheControl,
         record::ObjectRecord,
         request::{CacheAction, RequestedRange},
@@ -23,12 +23,8 @@ use crate::{
         version::{StoragePolicy, VersionMetadata},
     },
     metrics::CacheResult,
-    upstream::{ForwardError, UpstreamExchange, UpstreamRequest, body_range},
+    upstream::{ForwardError, UpstreamExchange, UpstreamRequest},
 };
-
-/// Minimum body size for abandoning the origin's response and reading the body from the cache instead. Doing
-/// so closes the backend connection.
-const MIN_BYTES_TO_PREFER_CACHED_BODY: u64 = 4 << 20;
 
 impl CacheForwarder<'_> {
     pub(super) async fn fetch(&mut self, action: CacheAction) -> Result<UpstreamExchange, ForwardError> {
@@ -87,7 +83,12 @@ impl CacheForwarder<'_> {
             // A leader may also have finished on another thread just now.
             pending = self.find_revalidatable();
         }
-        let Some((pending, condition)) = pending else { return self.forward_unmodified().await };
+        let Some((pending, condition)) = pending else {
+            return match self.fetch_gaps().await? {
+                Some(exchange) => Ok(exchange),
+                None => self.forward_unmodified().await,
+            };
+        };
         drop(leader_guard);
         self.revalidate(pending, &condition).await
     }
@@ -105,7 +106,9 @@ impl CacheForwarder<'_> {
         if !is_applicable || self.request().signature().covers(name) {
             return None;
         }
-        Some((self.start_read(&record, ReadMode::Confirmed)?, [name, b": ", value, b"\r\n"].concat()))
+        let read =
+            self.start_read(&record, ReadMode::Confirmed).or_else(|| self.start_open_ended_read(&record))?;
+        Some((read, [name, b": ", value, b"\r\n"].concat()))
     }
 
     /// Revalidates a cached object with the origin while the read from the cache is in progress.
@@ -142,10 +145,8 @@ impl CacheForwarder<'_> {
         if self.response.status != 304 {
             drop(pending);
             // A concurrent request may already be storing the new version.
-            if self.storage.serves_fills_at_once()
-                && let Some(cached_body) = self.try_read_cached_body_instead(&exchange).await
-            {
-                return Ok(cached_body);
+            if self.storage.serves_fills_at_once() {
+                return Ok(self.relay_uncached_part(exchange, MissReason::Stale).await);
             }
             self.cache.record_result(CacheResult::Miss);
             return Ok(self.forward_and_store(exchange, MissReason::Stale));
@@ -171,11 +172,7 @@ impl CacheForwarder<'_> {
     /// Forwards a request for cached bytes unchanged. A large body still comes from the cache.
     async fn authorize_unconditionally(&mut self) -> Result<UpstreamExchange, ForwardError> {
         let exchange = self.send_to_origin().await?;
-        if let Some(cached_body) = self.try_read_cached_body_instead(&exchange).await {
-            return Ok(cached_body);
-        }
-        self.cache.record_result(CacheResult::Miss);
-        Ok(self.forward_and_store(exchange, MissReason::Untrusted304))
+        Ok(self.relay_uncached_part(exchange, MissReason::Untrusted304).await)
     }
 
     async fn fall_back_to_origin(&mut self, reason: MissReason) -> Result<UpstreamExchange, ForwardError> {
@@ -193,12 +190,8 @@ impl CacheForwarder<'_> {
             self.cache.record_result(CacheResult::Miss);
             return Ok(exchange);
         }
-        if let Some(cached_body) = self.try_read_cached_body_instead(&exchange).await {
-            return Ok(cached_body);
-        }
         let reason = self.miss_reason();
-        self.cache.record_result(reason.result());
-        Ok(self.forward_and_store(exchange, reason))
+        Ok(self.relay_uncached_part(exchange, reason).await)
     }
 
     /// Determines why the cache did not serve the request, after the origin has responded.
@@ -206,28 +199,6 @@ impl CacheForwarder<'_> {
         let Some(cached) = self.select_record() else { return MissReason::NotCached };
         let range = self.evaluate(&cached).map(|answer| answer.body_range(cached.version.size));
         self.storage.miss_reason(&cached, range)
-    }
-
-    /// Starts reading the body of the origin's response from the cache, if it is cached and large enough to
-    /// be worth it. The caller then drops the `origin` exchange.
-    async fn try_read_cached_body_instead(&mut self, origin: &UpstreamExchange) -> Option<UpstreamExchange> {
-        let (range, size) = body_range(self.response)?;
-        if range.end - range.start < MIN_BYTES_TO_PREFER_CACHED_BODY {
-            return None;
-        }
-        let cached = self.select_record()?;
-        let version = &cached.version;
-        if !version.is_strong || size != version.size || !version.is_confirmed_by(self.response) {
-            return None;
-        }
-        let read = self.start_read(&cached, ReadMode::Confirmed).filter(|read| read.body.range == range)?;
-        let exchange = self.open_body(&cached, read.body).await?;
-        origin.record_status(self.response.status);
-        origin.report_completion();
-        self.record_grant(self.response);
-        self.response.add_header("Cache-Status", compose::STATUS_BODY_FROM_STORE);
-        self.cache.record_result(CacheResult::Hit);
-        Some(exchange)
     }
 
     /// Applies the headers of a 304 to a cached object, or evicts the object if it is no longer cacheable.
@@ -248,9 +219,21 @@ impl CacheForwarder<'_> {
     }
 
     /// Passes the origin's response to the client and stores any parts that are not cached yet.
-    fn forward_and_store(&mut self, exchange: UpstreamExchange, reason: MissReason) -> UpstreamExchange {
+    pub(super) fn forward_and_store(
+        &mut self,
+        exchange: UpstreamExchange,
+        reason: MissReason,
+    ) -> UpstreamExchange {
+        let fill = self.store_response(u64::MAX);
+        let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
+        self.response.add_header("Cache-Status", reason.cache_status(is_stored));
+        exchange.with_body_tap(fill)
+    }
+
+    /// Applies the origin's response to the cache, and starts storing its bytes up to the object offset `end`.
+    pub(super) fn store_response(&mut self, end: u64) -> Option<CacheFillTap> {
         self.select_key_for_response();
-        let fill = self.start_fill();
+        let fill = self.start_fill(end);
         let is_overtaken = self.evict_if_overtaken();
         let fill = fill.filter(|_| !is_overtaken);
         if fill.is_none() {
@@ -264,13 +247,11 @@ impl CacheForwarder<'_> {
             self.cache.pending_misses.record_response(self.primary_key, fill.is_some());
         }
         self.record_grant(self.response);
-        let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
-        self.response.add_header("Cache-Status", reason.cache_status(is_stored));
-        exchange.with_body_tap(fill)
+        fill
     }
 
     /// Starts storing the origin's response, if it is cacheable.
-    fn start_fill(&self) -> Option<CacheFillTap> {
+    fn start_fill(&self, end: u64) -> Option<CacheFillTap> {
         let now = SystemTime::now();
         let request = self.request();
         let policy = StoragePolicy {
@@ -282,7 +263,8 @@ impl CacheForwarder<'_> {
         };
         let (version, range) =
             VersionMetadata::from_cacheable_response(request, self.response, &policy, now)?;
-        self.storage.start_fill(self.key, range, self.is_public, |previous| {
+        let range = range.start..range.end.min(end);
+        self.storage.start_fill(self.key, range, self.is_public, self.response.status == 206, |previous| {
             match previous.filter(|previous| previous.id() == version.store_version_id()) {
                 // The new response determines the object's freshness.
                 Some(same) if same.version.has_checksums || !version.has_checksums => {
@@ -309,7 +291,7 @@ impl CacheForwarder<'_> {
     }
 
     /// Records a grant if the response to the client's unchanged request shows that it may read the object.
-    fn record_grant(&self, response: &ResponseHead) {
+    pub(super) fn record_grant(&self, response: &ResponseHead) {
         let is_conclusive = match response.status {
             200 | 206 => true,
             // Without an ETag, the client's own condition may refer to another version.

@@ -1,11 +1,12 @@
 //! Forwards requests for a listener that has a cache.
 //!
 //! A read is [served](serve) without the origin if the object is fresh and public, or if the caller has a
-//! grant. Otherwise it is [fetched](fetch): as a conditional request if its bytes are cached, and unchanged if
-//! they are not.
+//! grant. Otherwise it is [fetched](fetch): as a conditional request if its bytes are cached, in
+//! [parts](partial) if some are, and unchanged if none are.
 
 mod access_probe;
 mod fetch;
+mod partial;
 mod serve;
 mod write;
 

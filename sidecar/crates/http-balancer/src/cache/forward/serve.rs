@@ -21,13 +21,14 @@ use crate::{
     },
     metrics::CacheResult,
     stream::CachedBodyStream,
-    upstream::{UpstreamExchange, can_use_if_match},
+    upstream::{BodyPart, PartSource, UpstreamExchange, can_use_if_match},
 };
 
 /// A read that is started before it is known whether the cached response may be served.
 pub(super) struct PendingRead {
     pub(super) record: Arc<ObjectRecord>,
-    answer: Answer,
+    pub(super) answer: Answer,
+    /// Reads the answer, or only its start if the read is open-ended.
     pub(super) body: BodyRead,
 }
 
@@ -169,8 +170,19 @@ impl CacheForwarder<'_> {
         reason: ServeReason<'_>,
     ) -> Option<UpstreamExchange> {
         let PendingRead { record, answer, body } = pending;
-        let exchange = self.open_body(&record, body).await?;
+        let cached = body.range.clone();
+        let is_partial = cached != answer.body_range(record.version.size);
+        let mut exchange = self.open_body(&record, body).await?;
+        if is_partial {
+            let mut plan = self.plan_body(&record, self.resume_plan(&record)?, cached.end);
+            let source = PartSource::Open { exchange: Box::new(exchange), is_reusable: false };
+            plan.parts.push_front(BodyPart { range: cached, source });
+            exchange = UpstreamExchange::from_plan(plan, &self.cache.counters);
+        }
         let (revalidation_headers, age, cache_status, result) = match reason {
+            ServeReason::Revalidated(update) if is_partial => {
+                (Some(&update.fields), None, compose::partial_hit_status(false), CacheResult::Hit)
+            }
             ServeReason::Revalidated(update) => {
                 (Some(&update.fields), None, compose::STATUS_REVALIDATED, CacheResult::Hit)
             }

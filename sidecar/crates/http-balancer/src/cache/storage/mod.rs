@@ -7,6 +7,7 @@ mod latency;
 mod origin;
 mod read;
 mod registry;
+mod spans;
 
 use std::{
     io,
@@ -36,6 +37,7 @@ pub(super) use self::{
     fill::CacheFillTap,
     origin::hash_backends,
     read::{BodyRead, ReadMode},
+    spans::StoredSpans,
 };
 use sidecar_http_types::message::{Framing, ResponseHead};
 
@@ -162,6 +164,11 @@ impl Storage {
         Some(BodyRead { range, mode, source })
     }
 
+    /// Returns the start of `range`, as far as the disk has it.
+    pub(super) fn cached_prefix(&self, record: &ObjectRecord, range: &Range<u64>) -> Option<Range<u64>> {
+        self.disk_object(record)?.find_span(range.clone(), |_| true).filter(|span| span.start == range.start)
+    }
+
     fn start_bucket_read(&self, record: &ObjectRecord, range: &Range<u64>, mode: ReadMode) -> Option<Source> {
         let bucket = self.bucket().filter(|_| mode != ReadMode::WithoutLookup && record.is_shared(range))?;
         let max_wait = match mode {
@@ -193,7 +200,7 @@ impl Storage {
             // Under the lock, a write either has removed the record or will remove the copy.
             let _guard = self.update_lock.lock();
             let current = self.record_in_memory(key).filter(|current| current.id() == record.id());
-            copy = current.and_then(|current| self.start_disk_fill(&current, read.range));
+            copy = current.and_then(|current| self.start_disk_fill(&current, read.range, false));
         }
         Some((body?, CacheFillTap::new(None, copy)))
     }
@@ -233,12 +240,13 @@ impl Storage {
 /// Stores and evicts objects.
 impl Storage {
     /// Replaces an object's record with the result of `update`, and starts storing the parts of `range` that
-    /// each tier is missing.
+    /// each tier is missing. `is_partial` means that the response is a 206.
     pub(super) fn start_fill(
         &self,
         key: CacheKey,
         range: Range<u64>,
         is_public: bool,
+        is_partial: bool,
         update: impl FnOnce(Option<&ObjectRecord>) -> Option<ObjectRecord>,
     ) -> Option<CacheFillTap> {
         let lookup = self.pending_lookup(&key);
@@ -262,7 +270,7 @@ impl Storage {
             }
         }
         let record = self.insert(key, record);
-        let disk_fill = self.start_disk_fill(&record, range.clone());
+        let disk_fill = self.start_disk_fill(&record, range.clone(), is_partial);
         let bucket = self.bucket().filter(|_| fits_bucket);
         let fill = bucket.and_then(|bucket| bucket.start_fill_after_lookup(lookup, &record.object, range));
         CacheFillTap::new(fill, disk_fill)
@@ -273,7 +281,12 @@ impl Storage {
         self.save_head_on_disk(&self.insert(key, record));
     }
 
-    fn start_disk_fill(&self, record: &ObjectRecord, range: Range<u64>) -> Option<DiskFill> {
+    fn start_disk_fill(
+        &self,
+        record: &ObjectRecord,
+        range: Range<u64>,
+        is_partial: bool,
+    ) -> Option<DiskFill> {
         let disk = self.disk()?;
         let key = record.object.key();
         if range.is_empty() {
@@ -281,7 +294,10 @@ impl Storage {
             disk.evict(&key);
             return None;
         }
-        let fill = disk.start_fill(key, record.object.version(), record.version.is_strong, range);
+        let fill = match is_partial {
+            true => disk.start_range_fill(key, record.object.version(), range),
+            false => disk.start_fill(key, record.object.version(), record.version.is_strong, range),
+        };
         self.save_head_on_disk(record);
         fill
     }

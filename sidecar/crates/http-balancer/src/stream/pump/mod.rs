@@ -73,6 +73,8 @@ pub(crate) struct BodyPump {
     trailers: Trailers,
     /// Whether the end of the body has been signaled to the sink.
     finished: bool,
+    /// Whether another pump continues the sink's body after this one.
+    is_continued: bool,
     /// Receives a copy of the decoded body as it arrives.
     tap: Option<Box<dyn BodyTap>>,
 }
@@ -133,6 +135,7 @@ impl BodyPump {
             has_bytes_after_body: false,
             trailers: Trailers::default(),
             finished: false,
+            is_continued: false,
             tap: None,
         }
     }
@@ -141,6 +144,11 @@ impl BodyPump {
     pub(crate) fn with_sink(mut self, framing: Framing, sink: &BufferedStream) -> Self {
         self.configure_sink(framing, sink);
         self
+    }
+
+    /// Leaves the sink's body open, so that another pump can continue it. Call it after [`Self::with_sink`].
+    pub(crate) fn without_end(self) -> Self {
+        Self { is_continued: true, source_and_sink_are_http2: false, ..self }
     }
 
     /// Restarts the body from its first byte and directs it to `sink`. Called for each attempt of a request.
@@ -583,7 +591,7 @@ impl BodyPump {
         if self.chunking.encodes_chunks && !std::mem::replace(&mut self.is_chunk_size_written, true) {
             write_chunk_size(sink.output.buffer_mut(), count);
         }
-        if self.is_fully_read() && self.trailers.is_empty() {
+        if self.is_fully_read() && self.trailers.is_empty() && !self.is_continued {
             sink.set_body_remaining(count);
         } else if self.source_and_sink_are_http2 {
             sink.defer_end_stream();
@@ -601,7 +609,7 @@ impl BodyPump {
 
     /// Signals the end of the body to the sink.
     fn finish_body(&mut self, sink: &mut BufferedStream) -> io::Result<()> {
-        if std::mem::replace(&mut self.finished, true) {
+        if std::mem::replace(&mut self.finished, true) || self.is_continued {
             return Ok(());
         }
         if sink.transport_delimits_body() {

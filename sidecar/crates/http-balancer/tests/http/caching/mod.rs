@@ -8,6 +8,7 @@ mod grants;
 mod oracle;
 mod origin;
 mod overwrites;
+mod partial;
 mod public;
 mod reset_origin;
 mod revocations;

@@ -25,7 +25,7 @@ const USERS: [&str; 3] = ["alice", "bob", ""];
 const VOLATILE_HEADERS: [&str; 5] = ["age:", "cache-status:", "connection:", "date:", "x-amz-request-id:"];
 
 /// Returns the parts of a response that are compared: status, stable headers and body.
-fn comparable_parts(message: &HttpMessage) -> (u16, Vec<String>, &[u8]) {
+pub(super) fn comparable_parts(message: &HttpMessage) -> (u16, Vec<String>, &[u8]) {
     let is_stable = |line: &&String| !VOLATILE_HEADERS.iter().any(|prefix| line.starts_with(prefix));
     let mut headers: Vec<String> = message.headers.iter().filter(is_stable).cloned().collect();
     headers.sort();
@@ -192,7 +192,7 @@ impl Scenario {
     }
 }
 
-fn seed() -> u64 {
+pub(super) fn seed() -> u64 {
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok());
     seed.unwrap_or_else(|| fastrand::u64(..))
 }

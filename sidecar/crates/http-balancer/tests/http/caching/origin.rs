@@ -1,7 +1,7 @@
 //! Mock S3 origin with objects, per-user access, conditional requests and ranges.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     convert::Infallible,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard},
@@ -49,6 +49,15 @@ pub(super) enum OriginFault {
     FullBodyForRange,
 }
 
+#[derive(Debug)]
+pub(super) enum OriginEvent {
+    Nothing,
+    /// The requested object is replaced just before the response.
+    Overwrite(OriginObject),
+    /// The connection closes in the middle of the body.
+    Truncate,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct OriginState {
     pub(super) objects: BTreeMap<String, OriginObject>,
@@ -67,6 +76,10 @@ pub(super) struct OriginState {
     pub(super) body_gate: Option<Arc<Semaphore>>,
     /// If set, a request with both `If-Match` and `If-None-Match` gets a 412.
     pub(super) rejects_combined_conditions: bool,
+    /// One of these happens at each request, except for access probes.
+    pub(super) events: VecDeque<OriginEvent>,
+    /// The `Range` header of each request that got a 206.
+    pub(super) served_ranges: Vec<String>,
     request_count: u64,
     /// Modification time of each version served to the sidecar, keyed by path and ETag. Used to forge 304
     /// responses.
@@ -144,6 +157,10 @@ async fn serve(
     if let Some(before_probe) = state.before_probe.filter(|_| is_probe(&head.headers)) {
         before_probe(&mut state);
     }
+    let event = if is_probe(&head.headers) { None } else { state.events.pop_front() };
+    if let Some(OriginEvent::Overwrite(object)) = &event {
+        state.objects.insert(path.clone(), object.clone());
+    }
     let now = Timestamp::now().as_second() + state.clock_skew_secs;
     let mut response = match body {
         Ok(body) => {
@@ -164,6 +181,9 @@ async fn serve(
         let modified = object.modified;
         state.versions.insert((path.clone(), etag), modified);
     }
+    if response.status() == 206 {
+        state.served_ranges.push(head.headers[header::RANGE].to_str().unwrap().to_owned());
+    }
     match is_probe(&head.headers) {
         true => state.probe_statuses.push(response.status().as_u16()),
         false => state.served.push((head.method, path, response.status().as_u16())),
@@ -176,12 +196,21 @@ async fn serve(
     let gate = state.body_gate.clone().filter(|_| size > 0);
     Ok(response.map(|body| match gate {
         Some(gate) => gated_body(body, gate),
+        None if size > 1 && matches!(event, Some(OriginEvent::Truncate)) => truncated_body(body),
         None => body.boxed(),
     }))
 }
 
 fn is_probe(headers: &HeaderMap) -> bool {
     headers.contains_key("sidecar-probe")
+}
+
+fn truncated_body(body: Full<Bytes>) -> BoxBody<Bytes, Infallible> {
+    let bytes = body.collect().now_or_never().unwrap().unwrap().to_bytes();
+    // Yielding lets the server send the first half before it notices the end.
+    let pause = stream::once(tokio::task::yield_now()).map(|()| Bytes::new());
+    let parts = stream::iter([bytes.slice(..bytes.len() / 2)]).chain(pause);
+    BodyExt::boxed(StreamBody::new(parts.map(|bytes| Ok(Frame::data(bytes)))))
 }
 
 fn gated_body(body: Full<Bytes>, gate: Arc<Semaphore>) -> BoxBody<Bytes, Infallible> {

@@ -1,5 +1,7 @@
 //! Relays a backend's response to the client while uploading the rest of the request body.
 
+mod parts;
+
 use std::{
     future::poll_fn,
     io,
@@ -10,11 +12,11 @@ use std::{
 use http2::Reason;
 use sidecar_core::balance::AttemptOutcome;
 use sidecar_http_types::{
-    message::{ChunkError, Framing, RequestEdits, RequestHead, ResponseHead},
+    message::{ChunkError, Framing, RequestHead, ResponseHead},
     reply::RejectionCause,
 };
-use sidecar_net::buffer::LARGE_BUFFER_SIZE;
 
+use self::parts::PartRelay;
 use super::{
     connection::{NextAction, ServerConnection},
     grpc_end,
@@ -25,11 +27,8 @@ use crate::{
     downstream::Downstream,
     metrics::ProtectiveLimit,
     stream::{BodyPump, BufferedStream, NextOutput, PeerReset, PumpError, RequestUpload, UploadError},
-    upstream::{ProgressTracker, ResumeContext, ResumePlan, UpstreamExchange, UpstreamRequest, forward},
+    upstream::{ProgressTracker, UpstreamExchange, UpstreamRequest},
 };
-
-/// Maximum number of times that one response is resumed.
-const MAX_RESUMES: u32 = 3;
 
 /// Relays a response to the client. Its head has already been read into `response`.
 pub(super) async fn relay_response(
@@ -71,10 +70,14 @@ pub(super) async fn relay_response(
         exchange.report_outcome(AttemptOutcome::Success);
         return Box::pin(run_tunnel(client, exchange)).await;
     }
+    client.set_response_in_progress(true);
+    if let Some(plan) = exchange.take_plan() {
+        let parts = PartRelay::new(&worker.upstream, client, upload, upstream_request, response);
+        return Box::pin(parts.relay(*plan, inflight, close)).await;
+    }
     let download =
         BodyPump::new(response.framing, &exchange.connection.stream).with_sink(framing, &client.stream);
     let mut download = download.with_tap(exchange.take_body_tap());
-    client.set_response_in_progress(true);
     let result = transfer_bodies(client, upload, &mut download, &mut exchange).await;
     exchange.record_body_bytes(upload, download.bytes_received());
     if exchange.is_grpc_call() {
@@ -115,16 +118,12 @@ pub(super) async fn relay_response(
             }
             exchange.record_interruption(&error);
             // Resuming is rare. Box its future, so that it does not enlarge the future of every request.
-            let resumed =
-                resume_response(worker, client, upload, &mut download, exchange, upstream_request, response);
-            let Some(resumed) = Box::pin(resumed).await else {
-                client.context.record_failure("BackendBroke");
-                if let Some(PeerReset(reason)) = error.source_reset() {
-                    client.stream.transport.reset(reason);
-                }
-                return NextAction::Abort;
-            };
-            (exchange, download) = resumed;
+            let parts = PartRelay::new(&worker.upstream, client, upload, upstream_request, response);
+            let next = Box::pin(parts.resume(exchange, &mut download, inflight, close)).await;
+            if let (NextAction::Abort, Some(PeerReset(reason))) = (&next, error.source_reset()) {
+                client.stream.transport.reset(reason);
+            }
+            return next;
         }
     }
     download.finish_tap();
@@ -160,109 +159,6 @@ async fn finish_response(
 /// complete such a handshake, because its requests are not pinned to one backend connection.
 fn is_connection_auth_in_progress(request: &RequestHead, response: &ResponseHead) -> bool {
     request.uses_connection_auth && response.uses_connection_auth && matches!(response.status, 401 | 407)
-}
-
-/// Fetches the rest of an interrupted response from another backend, transparently to the client. Returns
-/// `None` if the response cannot be resumed.
-async fn resume_response(
-    worker: &Rc<HttpWorker>,
-    client: &mut Downstream,
-    upload: &mut RequestUpload,
-    download: &mut BodyPump,
-    failed: UpstreamExchange,
-    original: &UpstreamRequest<'_>,
-    response: &mut ResponseHead,
-) -> Option<(UpstreamExchange, BodyPump)> {
-    if failed.connection.is_pinned || download.awaits_trailers() {
-        return None;
-    }
-    let UpstreamRequest { request, edits, site, retry_policy: retry, signers, .. } = *original;
-    let resume = ResumePlan::for_response(request, response)?;
-    let removed: Vec<&str> = edits.omitted_headers.iter().copied().chain(resume.replaced_header()).collect();
-    let mut received = download.bytes_sent();
-    let mut last_backend = failed.backend_id();
-    let mut copy = download.take_tap();
-    let name = failed.to_string();
-    drop(failed);
-    // If the interrupted response came from the cache, the first attempt to resume it is not charged to the
-    // retry budget. It is the first time that a backend has to send this body.
-    let is_from_cache = last_backend.is_none();
-    let mut skip_budget = is_from_cache;
-    for _ in 0..MAX_RESUMES {
-        if !std::mem::take(&mut skip_budget) && !worker.upstream.try_charge_retry_budget(&name) {
-            return None;
-        }
-        let extra = [edits.extra_lines, &resume.header_lines(received)].concat();
-        let edits = RequestEdits { omitted_headers: &removed, extra_lines: &extra, ..edits };
-        let resumes = Some(ResumeContext { failed_backend: last_backend });
-        let upstream_request = UpstreamRequest {
-            request,
-            edits,
-            resume: resumes,
-            site,
-            at_most_once: false,
-            retry_policy: retry,
-            signers,
-        };
-        let mut exchange =
-            forward(&worker.upstream, client, None, upload, &upstream_request, response).await.ok()?;
-        exchange.record_status(response.status);
-        let bytes_to_skip = if resume.is_continued_by(response, received) {
-            resume.bytes_to_skip(received)
-        } else if is_from_cache && resume.is_repeated_by(response) {
-            received
-        } else {
-            return None;
-        };
-        exchange.record_resumed_response();
-        if !skip_bytes(client, &mut exchange, bytes_to_skip).await {
-            exchange.record_interruption(&PumpError::Truncated);
-            last_backend = exchange.backend_id();
-            continue;
-        }
-        let framing = resume.remaining_framing(received);
-        let rest = BodyPump::new(framing, &exchange.connection.stream).with_sink(framing, &client.stream);
-        let mut rest = rest.with_tap(copy.take());
-        let result = transfer_bodies(client, upload, &mut rest, &mut exchange).await;
-        exchange.record_body_bytes(upload, rest.bytes_received());
-        match result {
-            Ok(()) => return Some((exchange, rest)),
-            Err(
-                PumpError::Sink(_)
-                | PumpError::ClientIdleTimeout(_)
-                | PumpError::TotalTimeout(_)
-                | PumpError::TooLarge(_),
-            ) => return None,
-            Err(_) if rest.awaits_trailers() => return None,
-            Err(error) => exchange.record_interruption(&error),
-        }
-        received += rest.bytes_sent();
-        copy = rest.take_tap();
-        last_backend = exchange.backend_id();
-    }
-    None
-}
-
-/// Discards `count` body bytes that the client has already received. Returns `false` if they do not arrive.
-async fn skip_bytes(client: &mut Downstream, exchange: &mut UpstreamExchange, mut count: u64) -> bool {
-    let stream = &mut exchange.connection.stream;
-    client.deadlines.set_timer(client.deadlines.timeouts.idle);
-    poll_fn(|context| {
-        loop {
-            let available = usize::try_from(count).unwrap_or(usize::MAX).min(stream.input().len());
-            stream.consume(available);
-            count -= available as u64;
-            if count == 0 {
-                return Poll::Ready(true);
-            }
-            match stream.poll_fill(context, LARGE_BUFFER_SIZE, LARGE_BUFFER_SIZE) {
-                Poll::Ready(Ok(1..)) => client.deadlines.set_timer(client.deadlines.timeouts.idle),
-                Poll::Ready(_) => return Poll::Ready(false),
-                Poll::Pending => return client.deadlines.timer.poll(context).map(|()| false),
-            }
-        }
-    })
-    .await
 }
 
 /// Records the sizes of both bodies on drop, so that they are also known for an aborted request.

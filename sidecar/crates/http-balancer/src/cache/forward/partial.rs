@@ -1,0 +1,169 @@
+//! Serves reads of which only some bytes are cached. The origin answers a request with the client's credentials
+//! before any of them is sent.
+//!
+//! - If the range can be changed, only the gaps are requested.
+//! - If it is signed, the request is forwarded, and the response is closed once the rest is cached.
+//! - An open-ended read with a long cached start is revalidated like a hit. Its first gap is requested only when
+//!   the client gets there, because Hadoop hangs up at the end of its split.
+
+use std::{ops::Range, sync::Arc};
+
+use super::{CacheForwarder, serve::PendingRead};
+use crate::{
+    cache::{
+        answer::Answer,
+        compose::{self, CachedResponseParts, MissReason},
+        record::ObjectRecord,
+        storage::{CacheFillTap, ReadMode, StoredSpans},
+    },
+    metrics::CacheResult,
+    upstream::{BodyPlan, ForwardError, ResumePlan, UpstreamExchange, body_range},
+};
+
+/// Minimum size for abandoning the origin's whole body and reading it from the cache instead. Doing so closes
+/// the backend connection.
+const MIN_BYTES_TO_PREFER_CACHED_BODY: u64 = 4 << 20;
+const MIN_OPEN_ENDED_PREFIX_BYTES: u64 = 8 << 20;
+/// A client with a signed range that does reach the gap gets nothing while the prefix is downloaded again. This
+/// limit keeps that pause below common read timeouts.
+const MAX_SIGNED_PREFIX_BYTES: u64 = 1 << 30;
+
+type Plan = BodyPlan<UpstreamExchange>;
+
+impl CacheForwarder<'_> {
+    /// Requests the first gap, whose response also authorizes the read. Returns `None` if the request must be
+    /// forwarded unchanged.
+    pub(super) async fn fetch_gaps(&mut self) -> Result<Option<UpstreamExchange>, ForwardError> {
+        let Some(record) = self.select_record() else { return Ok(None) };
+        let resume = self.resume_plan(&record).filter(|resume| !resume.is_range_signed);
+        let Some((plan, gap)) = resume.and_then(|resume| self.plan_first_gap(&record, resume)) else {
+            return Ok(None);
+        };
+        let request = plan.resume.request_for(&gap, self.upstream_request);
+        let exchange = self.send(request.as_upstream_request()).await?;
+        if plan.resume.match_part(self.response, &gap).is_some()
+            && !record.version.is_outdated_by(self.response)
+        {
+            let (exchange, cache_status) = self.start_plan(plan, gap, exchange, self.response.keep_alive);
+            return Ok(self.widen_response(&record, cache_status).map(|()| exchange));
+        }
+        // These answer only the edited request. Usually the object has changed, and its next response replaces it.
+        if matches!(self.response.status, 206 | 400 | 412 | 416 | 501) {
+            exchange.record_status(self.response.status);
+            exchange.report_completion();
+            return Ok(None);
+        }
+        self.cache.record_result(CacheResult::Miss);
+        Ok(Some(self.forward_and_store(exchange, MissReason::Partial)))
+    }
+
+    /// Replaces the head of a gap's response with the one for the client's whole range.
+    fn widen_response(&mut self, record: &ObjectRecord, cache_status: &'static str) -> Option<()> {
+        let request = self.request();
+        let update = compose::copy_gap_headers(self.response)?;
+        let parts = CachedResponseParts {
+            stored: &record.head,
+            revalidation_headers: Some(&update.fields),
+            answer: self.evaluate(record)?,
+            size: record.version.size,
+            age: None,
+            date: None,
+            cache_status,
+            request,
+        };
+        self.response.parse(&parts.serialize_head(), request).ok()?.map(drop)
+    }
+
+    /// Relays the origin's response to the client's own range, up to the byte from which the cache has the rest.
+    pub(super) async fn relay_uncached_part(
+        &mut self,
+        origin: UpstreamExchange,
+        reason: MissReason,
+    ) -> UpstreamExchange {
+        if let Some((range, size)) = body_range(self.response)
+            && let Some(record) = self.select_record()
+            && record.version.is_strong
+            && record.version.size == size
+            && record.version.is_confirmed_by(self.response)
+        {
+            if range.end - range.start >= MIN_BYTES_TO_PREFER_CACHED_BODY
+                && let Some(read) =
+                    self.start_read(&record, ReadMode::Confirmed).filter(|read| read.body.range == range)
+                && let Some(exchange) = self.open_body(&record, read.body).await
+            {
+                origin.record_status(self.response.status);
+                origin.report_completion();
+                self.record_grant(self.response);
+                self.response.add_header("Cache-Status", compose::STATUS_BODY_FROM_STORE);
+                self.cache.record_result(CacheResult::Hit);
+                return exchange;
+            }
+            let resume =
+                self.resume_plan(&record).filter(|resume| resume.is_range_signed && resume.range == range);
+            if let Some((plan, gap)) = resume.and_then(|resume| self.plan_first_gap(&record, resume)) {
+                let (exchange, cache_status) = self.start_plan(plan, gap, origin, false);
+                self.response.add_header("Cache-Status", cache_status);
+                return exchange;
+            }
+        }
+        self.cache.record_result(reason.result());
+        self.forward_and_store(origin, reason)
+    }
+
+    /// Starts reading the cached start of a range that reaches the end of the object.
+    pub(super) fn start_open_ended_read(&self, record: &Arc<ObjectRecord>) -> Option<PendingRead> {
+        let resume = self.resume_plan(record).filter(|resume| resume.range.end == record.version.size)?;
+        let answer = self.evaluate(record).filter(|answer| *answer != Answer::Full)?;
+        let prefix = self.storage.cached_prefix(record, &resume.range)?;
+        let max_bytes = if resume.is_range_signed { MAX_SIGNED_PREFIX_BYTES } else { u64::MAX };
+        if !(MIN_OPEN_ENDED_PREFIX_BYTES..=max_bytes).contains(&(prefix.end - prefix.start))
+            || self.are_all_backends_distrusted()
+        {
+            return None;
+        }
+        let body = self.storage.start_read(record, prefix, ReadMode::Confirmed, true)?;
+        Some(PendingRead { record: Arc::clone(record), answer, body })
+    }
+
+    /// Returns how to request parts of the cached version, if it answers the request.
+    pub(super) fn resume_plan(&self, record: &ObjectRecord) -> Option<ResumePlan> {
+        let version = &record.version;
+        let etag =
+            version.etag.as_deref().filter(|_| version.is_strong && !self.request().uses_connection_auth)?;
+        let range = self.evaluate(record)?.body_range(version.size);
+        let resume = ResumePlan::new(self.request(), etag, range, version.size)?;
+        Some(resume.with_signers(self.upstream, &self.upstream_request))
+    }
+
+    pub(super) fn plan_body(&self, record: &Arc<ObjectRecord>, resume: ResumePlan, offset: u64) -> Plan {
+        let spans = StoredSpans {
+            storage: Arc::clone(self.storage),
+            record: Arc::clone(record),
+            counters: Arc::clone(&self.cache.counters),
+        };
+        Plan::new(resume, offset, Some(Box::new(spans)))
+    }
+
+    fn plan_first_gap(&self, record: &Arc<ObjectRecord>, resume: ResumePlan) -> Option<(Plan, Range<u64>)> {
+        let start = resume.range.start;
+        let mut plan = self.plan_body(record, resume, start);
+        let gap = plan.first_gap()?;
+        Some((plan, gap))
+    }
+
+    /// Starts storing the first gap, which `origin` delivers. Returns the whole body and its `Cache-Status`.
+    fn start_plan(
+        &mut self,
+        mut plan: Plan,
+        gap: Range<u64>,
+        origin: UpstreamExchange,
+        is_reusable: bool,
+    ) -> (UpstreamExchange, &'static str) {
+        let fill = self.store_response(gap.end);
+        let cache_status = compose::partial_hit_status(fill.as_ref().is_some_and(CacheFillTap::is_storing));
+        origin.record_status(self.response.status);
+        plan.open_first_gap(origin.with_body_tap(fill), is_reusable);
+        self.cache.record_result(CacheResult::Miss);
+        (UpstreamExchange::from_plan(plan, &self.cache.counters), cache_status)
+    }
+}
