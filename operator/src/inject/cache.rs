@@ -8,7 +8,11 @@ use crds::{
 };
 use serde_json::{Value, json};
 
-use super::InjectError;
+use super::{InjectError, pod::PodView};
+
+/// Cluster Autoscaler keeps a node if one of its pods has an emptyDir on disk that this annotation does not list.
+pub(super) const SAFE_TO_EVICT_ANNOTATION: &str =
+    "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
 
 /// The size of the volume as a percentage of the caches' capacity. The kubelet evicts a pod that exceeds the
 /// size, so the volume has room for file system overhead.
@@ -46,6 +50,22 @@ impl<'a> CacheVolume<'a> {
         let shares: Vec<_> = self.shares.iter().map(|(name, bytes)| format!("{name}={bytes}")).collect();
         json!({"name": volumes::CACHE_SHARES_VARIABLE, "value": shares.join(",")})
     }
+}
+
+/// Returns the pod's [`SAFE_TO_EVICT_ANNOTATION`] with the cache's volume added.
+pub(super) fn add_safe_to_evict(pod: &PodView<'_>) -> String {
+    let own = safe_to_evict(pod).filter(|name| *name != volumes::CACHE);
+    own.chain([volumes::CACHE]).collect::<Vec<_>>().join(",")
+}
+
+/// Returns the pod's [`SAFE_TO_EVICT_ANNOTATION`] without the cache's volume, or `None` if that is not listed.
+pub(super) fn remove_safe_to_evict(pod: &PodView<'_>) -> Option<String> {
+    let (cache, own): (Vec<_>, Vec<_>) = safe_to_evict(pod).partition(|name| *name == volumes::CACHE);
+    (!cache.is_empty()).then(|| own.join(","))
+}
+
+fn safe_to_evict<'a>(pod: &PodView<'a>) -> std::str::SplitTerminator<'a, char> {
+    pod.annotation(SAFE_TO_EVICT_ANNOTATION).and_then(Value::as_str).unwrap_or_default().split_terminator(',')
 }
 
 /// Fails if a cache names a directory in which the sidecar cannot write.

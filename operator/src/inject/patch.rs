@@ -28,7 +28,7 @@ impl Serialize for PatchOperation {
 }
 
 /// Sets annotations, creating the map if the pod has none. An `add` overwrites an existing key, so callers
-/// must pass only keys that are absent or owned by the webhook.
+/// must keep the value of a key that the webhook does not own.
 pub(super) fn set_annotations(pod: &PodView<'_>, annotations: Vec<(&str, String)>) -> Vec<PatchOperation> {
     if pod.metadata_map("annotations").is_none() {
         let entries = annotations.into_iter().map(|(key, value)| (key.to_owned(), value.into()));

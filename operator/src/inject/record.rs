@@ -8,7 +8,9 @@ use crds::{
 use kube::ResourceExt;
 
 use super::{
-    DEFAULT_CONTAINER_ANNOTATION, InjectError, describe_injection,
+    DEFAULT_CONTAINER_ANNOTATION, InjectError,
+    cache::{self, CacheVolume},
+    describe_injection,
     pod::{self, PodView},
     pod_profile::PodProfile,
     template::SidecarTemplate,
@@ -48,6 +50,9 @@ pub(super) fn injection_annotations(
     let first = containers.into_iter().find(|name| !name.is_empty() && *name != SIDECAR_CONTAINER);
     if pod.annotation(DEFAULT_CONTAINER_ANNOTATION).is_none() {
         record.extend(first.map(|first| (DEFAULT_CONTAINER_ANNOTATION, first.to_owned())));
+    }
+    if CacheVolume::for_policy(&policy.spec).is_some() {
+        record.push((cache::SAFE_TO_EVICT_ANNOTATION, cache::add_safe_to_evict(pod)));
     }
     Ok(record)
 }

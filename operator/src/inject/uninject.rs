@@ -8,7 +8,7 @@ use crds::{
 use serde_json::Value;
 
 use super::{
-    DEFAULT_CONTAINER_ANNOTATION, PatchOperation, captured, credentials,
+    DEFAULT_CONTAINER_ANNOTATION, PatchOperation, cache, captured, credentials,
     mesh::probes,
     overrides::WEBHOOK_ANNOTATIONS,
     patch,
@@ -41,7 +41,15 @@ pub(crate) fn without_sidecar(pod: &Value) -> Value {
 /// [`injected_paths`].
 pub(crate) fn restoring_patch(pod: &Value) -> Vec<PatchOperation> {
     let pod = PodView::new(pod);
-    if is_injected(&pod) { probes::restoring_patch(&pod) } else { Vec::new() }
+    if !is_injected(&pod) {
+        return Vec::new();
+    }
+    let mut operations = probes::restoring_patch(&pod);
+    if let Some(own) = cache::remove_safe_to_evict(&pod).filter(|own| !own.is_empty()) {
+        let path = format!("/metadata/annotations/{}", json_pointer::escape(cache::SAFE_TO_EVICT_ANNOTATION));
+        operations.push(PatchOperation { path, value: own.into() });
+    }
+    operations
 }
 
 fn is_injected(pod: &PodView<'_>) -> bool {
@@ -105,6 +113,8 @@ pub(crate) fn injected_paths(pod: &Value) -> Vec<String> {
     let first = pod.containers().iter().map(name).find(|name| *name != SIDECAR_CONTAINER);
     let is_default = |key: &str| {
         key == DEFAULT_CONTAINER_ANNOTATION && pod.annotation(key).and_then(Value::as_str) == first
+            || key == cache::SAFE_TO_EVICT_ANNOTATION
+                && cache::remove_safe_to_evict(&pod).as_deref() == Some("")
     };
     let annotations = pod.metadata_map("annotations").into_iter().flat_map(|map| map.keys());
     let annotations =

@@ -30,6 +30,19 @@ fn default_cache_gets_sized_volume() {
 }
 
 #[test]
+fn cache_volume_does_not_block_scale_down() {
+    const KEY: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
+    for (original, expected) in [(pod(&[]), "sidecar-cache"), (pod(&[(KEY, "a,b")]), "a,b,sidecar-cache")] {
+        let annotations = &original["metadata"]["annotations"];
+        let actual = inject_pod(&original, &cache_policy(&json!({}), &json!({})), NATIVE);
+        assert_eq!(actual["metadata"]["annotations"][KEY], expected);
+        assert_eq!(&uninject::without_sidecar(&actual)["metadata"]["annotations"], annotations);
+        let uncached = inject_pod(&original, &[policy("data", json!({}))], NATIVE);
+        assert_eq!(uncached["metadata"]["annotations"][KEY], annotations[KEY]);
+    }
+}
+
+#[test]
 fn storage_limit_covers_volume() {
     let mut limited = pod(&[]);
     limited["spec"]["containers"][0]["resources"] = json!({"limits": {"ephemeral-storage": "10Mi"}});
