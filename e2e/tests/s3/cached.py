@@ -239,22 +239,33 @@ def wait_until_cacheable() -> None:
 def duckdb_saves_origin_bytes() -> None:
     db = connect_duckdb(DIRECT)
     for number in range(4):
-        # The query needs every column. DuckDB sometimes fetches an unused one, which the first run may have skipped.
-        rows = f"SELECT {number} AS number, random() AS random FROM range(500000)"
+        rows = f"SELECT {number} AS number, random() AS random, random() AS other FROM range(500000)"
         db.execute(f"COPY ({rows}) TO 's3://{BUCKET}/tables/{number}.parquet'")
     wait_until_cacheable()
-    results: list[Any] = []
-    first, second = [sent_by_origin(lambda: results.append(highest_by_duckdb(THROUGH))) for _ in range(2)]
-    assert results == [highest_by_duckdb(DIRECT)] * 2
-    assert second <= first / 100, (first, second)
+    assert [highest_by_duckdb(THROUGH) for _ in range(2)] == [highest_by_duckdb(DIRECT)] * 2
+    assert_no_byte_sent_twice()
+
+
+def assert_no_byte_sent_twice() -> None:
+    """Compares with the stored bytes, because any run of DuckDB may be the first to request an unused column."""
+    sent = count("sidecar_http_received_bytes_total")
+    end = time.monotonic() + DEADLINE
+    while sent > 1.01 * (stored := count("sidecar_cache_stored_bytes")):
+        assert time.monotonic() < end, (sent, stored)
+        time.sleep(0.2)
 
 
 def duckdb_sends_only_listings() -> None:
     duckdb_saves_origin_bytes()
     results = "sidecar_http_cache_requests_total"
-    before = count(results) - count(results, 'result="Fresh"')
+
+    def count_forwarded() -> float:
+        return count(results) - count(results, 'result="Fresh"') - count(results, 'result="Miss"')
+
+    before = count_forwarded()
     highest_by_duckdb(THROUGH)
-    forwarded = count(results) - count(results, 'result="Fresh"') - before
+    assert_no_byte_sent_twice()
+    forwarded = count_forwarded() - before
     assert forwarded == 1, forwarded
 
 
