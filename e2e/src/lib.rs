@@ -5,6 +5,7 @@
 //! Scenarios wait for expected states with [`testkit::eventually`]. A failure report includes pod status,
 //! events and logs.
 
+mod capture;
 mod cluster;
 mod diagnosis;
 pub mod examples;
@@ -17,8 +18,12 @@ pub mod stream;
 mod traffic;
 pub mod workload;
 
+pub use capture::{Connections, PacketCapture};
 pub use cluster::Cluster;
-pub use namespace::{Namespace, has_condition, with_exclusive_cluster, with_namespace, with_operator_values};
+pub use namespace::{
+    Namespace, container_status, has_condition, pod_ip, with_exclusive_cluster, with_namespace,
+    with_operator_values,
+};
 pub use operator::Operator;
 pub use process::CommandOutput;
 pub use traffic::LoadGenerator;

@@ -1,21 +1,23 @@
 //! Manifests and checks that the mesh scenarios share.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use crds::{
     mesh::{MESH_PATH, MeshReport},
-    names::ADMIN_PORT,
+    names::{ADMIN_PORT, labels},
     settings::MeshMode,
 };
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use serde_json::{Value, json};
 use testkit::{
     eventually,
-    manifests::{container, deployment, pod_spec, policy},
+    manifests::{LOAD_REPORT_PORT, container, deployment, pod, pod_spec, policy, with_injection_enabled},
 };
 
 use crate::{
-    Namespace,
+    LoadGenerator, Namespace, pod_ip,
     workload::{GRPC_PORT, HTTP_PORT, METRICS_PORT, Responses, TCP_PORT},
 };
 
@@ -72,11 +74,56 @@ pub fn protocol_urls(host: &str, http_port: u16) -> [String; 3] {
     ]
 }
 
+/// Returns the [`protocol_urls`] of a pod's IP.
+pub fn pod_urls(pod: &Pod) -> Result<[String; 3]> {
+    Ok(protocol_urls(&url_host(pod_ip(pod)?), HTTP_PORT))
+}
+
+pub fn url_host(ip: IpAddr) -> String {
+    if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
+}
+
 /// Returns a new ServiceAccount, and the Pod or workload changed to run as that account.
 pub fn with_account(name: &str, mut manifest: Value) -> [Value; 2] {
     let pod = if manifest["kind"] == "Pod" { &mut manifest } else { &mut manifest["spec"]["template"] };
     pod["spec"]["serviceAccountName"] = json!(name);
     [json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}}), manifest]
+}
+
+/// Applies a policy, and starts the Service `web` with one pod and the idle pod `client`. Each has a sidecar and
+/// an account of its name.
+pub async fn start_web_and_client(ns: &Namespace, policy: &Value) -> Result<[Pod; 2]> {
+    ns.apply(&[protocols_service("web", "web")]).await?;
+    ns.apply_policy(policy).await?;
+    let web = with_account("web", with_injection_enabled(protocols_deployment("web", 1)));
+    let client = with_account("client", with_injection_enabled(pod("client", &["sleep"])));
+    ns.apply(&[web, client].concat()).await?;
+    Ok([ns.wait_for_rollout("web").await?.remove(0), ns.wait_for_pod_ready("client").await?])
+}
+
+/// Starts a pod that sends ten HTTP POST requests, gRPC calls and TCP connections per second to `web`.
+pub async fn start_load<'a>(ns: &'a Namespace, name: &str) -> Result<LoadGenerator<'a>> {
+    let urls = protocol_urls("web", 80).join(" --url ");
+    let command = format!(
+        "load --url {urls} --method POST --body order --rate 30 --concurrency 2 --report-port {LOAD_REPORT_PORT}"
+    );
+    ns.apply(&[pod(name, &command.split(' ').collect::<Vec<_>>())]).await?;
+    LoadGenerator::attach(ns, name).await
+}
+
+/// Waits until `servers` have answered the client in all three protocols.
+pub async fn wait_until_served_by(client: &LoadGenerator<'_>, servers: &[Pod]) -> Result<()> {
+    let earlier = client.report().await?;
+    eventually(Duration::from_secs(30), &format!("the new servers answer {}", client.pod), async || {
+        let report = client.report().await?;
+        let responses = report.backends_since(&earlier);
+        let is_served = |protocol: &&str| {
+            servers.iter().any(|pod| responses.contains_key(&format!("{} {protocol}", pod.name_any())))
+        };
+        ensure!(["http", "grpc", "tcp"].iter().all(is_served), "{report:#?}");
+        Ok(Some(()))
+    })
+    .await
 }
 
 /// Posts `body` from a pod to each URL once.
@@ -97,12 +144,12 @@ pub async fn wait_until_served(ns: &Namespace, pod: &str, urls: &[String], body:
     .await
 }
 
-/// Checks that connections from a pod to each URL are refused at once.
-pub async fn ensure_refused(ns: &Namespace, pod: &str, urls: &[String]) -> Result<()> {
+/// Checks that the calls from a pod to each URL fail, and not by a timeout.
+pub async fn ensure_rejected(ns: &Namespace, pod: &str, urls: &[String]) -> Result<()> {
     let responses = send(ns, pod, urls, "").await?;
-    let mut errors = responses.values().map(|response| response.as_ref().err());
-    let all_refused = errors.all(|error| error.is_some_and(|error| error.contains("Connection refused")));
-    ensure!(all_refused, "all connections from {pod} should be refused: {responses:#?}");
+    let all_rejected =
+        responses.values().all(|response| response.as_ref().is_err_and(|error| !error.contains(" within ")));
+    ensure!(all_rejected, "all calls from {pod} should be rejected: {responses:#?}");
     Ok(())
 }
 
@@ -110,6 +157,18 @@ pub async fn fetch_report(ns: &Namespace, pod: &str) -> Result<MeshReport> {
     let (status, body) = ns.http_get(pod, ADMIN_PORT, MESH_PATH).await?;
     ensure!(status == 200, "failed to fetch the mesh report from {pod}: {status} {body}");
     serde_json::from_str(&body).with_context(|| format!("invalid mesh report: {body}"))
+}
+
+/// Changes the policy's mode, and waits until all sidecars of the namespace have it.
+pub async fn switch_mode(ns: &Namespace, mode: MeshMode) -> Result<()> {
+    let patch = json!({"spec": {"mesh": {"mode": mode}}}).to_string();
+    ns.kubectl(&["patch", "sidecarpolicy", POLICY_NAME, "--type=merge", "-p", &patch], "")
+        .await?
+        .require_success()?;
+    for pod in ns.pods(labels::MAIN_POLICY_NAME).await? {
+        wait_for_mode(ns, &pod.name_any(), mode).await?;
+    }
+    Ok(())
 }
 
 pub async fn wait_for_mode(ns: &Namespace, pod: &str, mode: MeshMode) -> Result<()> {

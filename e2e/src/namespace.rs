@@ -3,17 +3,21 @@
 use std::{
     collections::BTreeMap,
     env,
+    net::IpAddr,
     time::{Duration, SystemTime},
 };
 
 use anyhow::{Context, Result, anyhow};
-use crds::policy::{SidecarPolicy, conditions};
+use crds::{
+    names::labels,
+    policy::{SidecarPolicy, conditions},
+};
 use http_body_util::BodyExt;
 use k8s_openapi::{
     NamespaceResourceScope,
     api::{
         apps::v1::Deployment,
-        core::v1::{self, Pod},
+        core::v1::{self, ContainerStatus, Pod},
     },
 };
 use kube::{
@@ -171,6 +175,12 @@ impl Namespace {
         Ok(self.try_apply(objects).await?.require_success()?.stderr)
     }
 
+    /// Labels the namespace so that all new pods get a sidecar.
+    pub async fn enable_injection(&self) -> Result<()> {
+        let label = format!("{}={}", labels::INJECT, labels::INJECT_ENABLED);
+        self.kubectl(&["label", "namespace", &self.name, &label], "").await?.require_success().map(drop)
+    }
+
     /// Applies a policy and waits until it is Ready.
     pub async fn apply_policy(&self, policy: &Value) -> Result<SidecarPolicy> {
         self.apply(std::slice::from_ref(policy)).await?;
@@ -249,6 +259,32 @@ impl Namespace {
         .await
     }
 
+    /// Sends SIGKILL to a container, and waits until the kubelet has restarted it.
+    pub async fn kill_container(&self, pod: &str, container: &str) -> Result<()> {
+        let running = self.wait_for_pod_ready(pod).await?;
+        let status = container_status(&running, container).context("the container has no status")?;
+        let id = status.container_id.as_deref().context("the container has no ID")?;
+        self.cluster.run_cluster_script(&["kill-container", id]).await?;
+        let has_restarted = |pod: &Pod| {
+            container_status(pod, container).is_some_and(|now| now.restart_count > status.restart_count)
+                && has_condition(pod, "Ready")
+        };
+        self.wait_for_pod(pod, "has restarted its container", has_restarted).await.map(drop)
+    }
+
+    /// Installs an nftables rule in a pod, ahead of any address translation. It replaces the hook's previous rule.
+    pub async fn set_packet_filter(&self, pod: &Pod, hook: &str, rule: &str) -> Result<()> {
+        let chain = format!("inet test {hook}");
+        let commands = format!(
+            "add table inet test; add chain {chain} {{ type filter hook {hook} priority raw; }}; \
+             flush chain {chain}; add rule {chain} {rule}"
+        );
+        self.cluster
+            .run_cluster_script(&["inside", &pod_ip(pod)?.to_string(), "nft", &commands])
+            .await
+            .map(drop)
+    }
+
     /// Force-deletes all pods, one request each. The API server times out a request after a minute, which is
     /// too short to delete hundreds of pods at once.
     pub async fn delete_pods(&self) -> Result<()> {
@@ -323,6 +359,18 @@ pub(crate) fn is_rolled_out(deployment: &Deployment) -> bool {
             && matches_desired(status.updated_replicas)
             && matches_desired(status.ready_replicas)
     })
+}
+
+pub fn container_status<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
+    let status = pod.status.as_ref()?;
+    let mut statuses = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    statuses.find(|status| status.name == container)
+}
+
+/// Returns a pod's address in the cluster's primary IP family.
+pub fn pod_ip(pod: &Pod) -> Result<IpAddr> {
+    let ip = pod.status.as_ref().and_then(|status| status.pod_ip.as_ref());
+    Ok(ip.with_context(|| format!("pod {} has no IP", pod.name_any()))?.parse()?)
 }
 
 pub fn has_condition(pod: &Pod, kind: &str) -> bool {

@@ -7,8 +7,7 @@ use crds::{mesh::MeshCapture, names::annotations};
 use e2e::{
     Namespace,
     mesh::{
-        PROPAGATION_TIMEOUT, fetch_report, mesh_policy, protocols_deployment, protocols_service,
-        wait_until_served, with_account,
+        fetch_report, mesh_policy, protocols_deployment, protocols_service, wait_until_served, with_account,
     },
     with_namespace,
     workload::HTTP_PORT,
@@ -32,7 +31,7 @@ const IDLE_SECONDS: f64 = 25.0;
 /// The pod without a mesh. Each pod has a policy and a ServiceAccount of the same name.
 const BASELINE: &str = "baseline";
 const MESHED: [(&str, MeshCapture); 2] =
-    [("hosts-file", MeshCapture::HostsFile), ("redirect", MeshCapture::Redirect)];
+    [("hosts-file", MeshCapture::HostsFile), ("redirect", MeshCapture::Transparent)];
 
 #[derive(Debug)]
 struct Footprint {
@@ -54,7 +53,8 @@ async fn unused_services_cost_little() -> Result<()> {
         create_services(ns).await?;
         start_idle_pod(ns, BASELINE, policy(BASELINE, &[])).await?;
         for (name, capture) in MESHED {
-            start_idle_pod(ns, name, mesh_policy(capture.as_str(), json!({}))).await?;
+            let capture = if capture.redirects() { "Redirect" } else { "HostsFile" };
+            start_idle_pod(ns, name, mesh_policy(capture, json!({}))).await?;
         }
         for (name, capture) in MESHED {
             ns.wait_for_pod_ready(name).await?;
@@ -90,7 +90,7 @@ async fn unused_services_cost_little() -> Result<()> {
     .await
 }
 
-/// Creates Services that all have an endpoint. The first one is headless, which costs a watch with Redirect.
+/// Creates Services that all have an endpoint. The first one is headless.
 async fn create_services(ns: &Namespace) -> Result<()> {
     for number in 1..=SERVICES {
         let mut service = protocols_service(&format!("service-{number}"), "web");
@@ -158,13 +158,10 @@ async fn list_watches(ns: &Namespace, account: &str) -> Result<Vec<String>> {
     Ok(watches.into_values().collect())
 }
 
-/// Checks that the measured sidecar does serve the last Service, and that its first use adds one watch.
+/// Checks that the measured sidecar does serve the last Service, and that its first use adds no watch.
 async fn check_first_use(ns: &Namespace, pod: &str, idle: &Footprint) -> Result<()> {
     wait_until_served(ns, pod, &[format!("http://service-{SERVICES}/")], "").await?;
-    eventually(PROPAGATION_TIMEOUT, &format!("{pod} watches the Service that it called"), async || {
-        let watches = list_watches(ns, pod).await?;
-        ensure!(watches.len() == idle.watches.len() + 1, "{watches:#?}");
-        Ok(Some(()))
-    })
-    .await
+    let watches = list_watches(ns, pod).await?;
+    ensure!(watches.len() <= idle.watches.len(), "{watches:#?}");
+    Ok(())
 }

@@ -1,17 +1,13 @@
 //! The mesh in Strict mode with `capture: Redirect`, which closes the plaintext ports.
 
-use std::{
-    io::{BufRead, BufReader, Read},
-    process::Stdio,
-    time::Duration,
-};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use crds::{mesh::MeshCapture, names::labels, policy::conditions};
 use e2e::{
-    LoadGenerator, Namespace,
+    LoadGenerator, Namespace, PacketCapture,
     mesh::{
-        POLICY_NAME, ensure_all, ensure_refused, fetch_report, mesh_policy, probe, protocol_urls,
+        POLICY_NAME, ensure_all, ensure_rejected, fetch_report, mesh_policy, probe, protocol_urls,
         protocols_deployment, protocols_service, send, wait_until_served, with_account,
     },
     with_namespace, with_operator_values,
@@ -20,9 +16,8 @@ use e2e::{
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::{Value, json};
 use testkit::{
-    eventually, kill_on_parent_exit,
+    eventually,
     manifests::{LOAD_REPORT_PORT, container, pod, with_injection_enabled},
-    repo_root,
 };
 
 /// Time allowed for the operator's next poll of the sidecars.
@@ -45,15 +40,16 @@ async fn encrypts_and_closes_ports() -> Result<()> {
             ns.wait_for_pod_ready(pod).await?;
         }
         wait_for_probes(ns, true).await?;
+        let mut capture = PacketCapture::start(&ns.cluster).await?;
         let routes = list_routes(ns).await?;
         let closed: Vec<_> = routes.iter().flat_map(|(host, port)| protocol_urls(host, *port)).collect();
         let open: Vec<_> = routes.iter().map(|(host, _)| format!("http://{host}:{METRICS_PORT}/")).collect();
         ensure_all([
-            // This also shows that the routes work, so that the refusals below can only come from the filter.
+            // This also shows that the routes work, so that the rejections below can only come from the mesh.
             ("open port", wait_until_served(ns, "plain", &open, "").await.map(drop)),
             ("meshed caller", wait_until_served(ns, "client", &closed, "order").await.map(drop)),
-            ("caller without a sidecar", ensure_refused(ns, "plain", &closed).await),
-            ("packet capture", check_packets(ns, &closed, &open).await),
+            ("caller without a sidecar", ensure_rejected(ns, "plain", &closed).await),
+            ("packet capture", check_packets(ns, &mut capture).await),
             ("later Service", check_later_service(ns).await),
             ("allow", check_allow(ns).await),
             ("condition", check_condition(ns).await),
@@ -118,41 +114,10 @@ async fn list_routes(ns: &Namespace) -> Result<Vec<Route>> {
     Ok(routes)
 }
 
-async fn check_packets(ns: &Namespace, closed: &[String], open: &[String]) -> Result<()> {
-    const MESHED_MARKER: &str = "sent-through-the-mesh";
-    const CONTROL_MARKER: &str = "sent-without-a-sidecar";
-    let packets = capture_packets(ns, "db-0", async {
-        wait_until_served(ns, "client", closed, MESHED_MARKER).await?;
-        wait_until_served(ns, "plain", open, CONTROL_MARKER).await.map(drop)
-    })
-    .await?;
-    ensure!(packets.contains(CONTROL_MARKER), "{} captured bytes lack the plaintext control", packets.len());
-    ensure!(!packets.contains(MESHED_MARKER), "a meshed call was sent in plaintext");
-    Ok(())
-}
-
-/// Returns the packets that a pod sends and receives while `traffic` runs.
-async fn capture_packets(
-    ns: &Namespace,
-    pod: &str,
-    traffic: impl Future<Output = Result<()>>,
-) -> Result<String> {
-    let status = ns.wait_for_pod_ready(pod).await?.status;
-    let address = status.and_then(|status| status.pod_ip).context("the pod has no IP")?;
-    let mut capture = kill_on_parent_exit(&repo_root().join("e2e/cluster/control"))
-        .args(["inside", &address, "python3", "-c", include_str!("capture.py")])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()?;
-    let mut output = BufReader::new(capture.stdout.take().context("the capture has no stdout")?);
-    // Each test has its own thread, so blocking delays no other scenario.
-    let has_started = output.read_line(&mut String::new())? > 0;
-    let result = traffic.await;
-    drop(capture.stdin.take());
-    let mut packets = Vec::new();
-    output.read_to_end(&mut packets)?;
-    ensure!(capture.wait()?.success() && has_started, "the capture failed; see its output above");
-    result.map(|()| String::from_utf8_lossy(&packets).into_owned())
+async fn check_packets(ns: &Namespace, capture: &mut PacketCapture) -> Result<()> {
+    let control = capture.connections_between(&ns.pods("app in (db, plain)").await?)?;
+    ensure!(!control.plaintext.is_empty(), "the capture missed the calls without a sidecar: {control:?}");
+    capture.ensure_encrypted(&ns.pods("app in (db, client)").await?).map(drop)
 }
 
 /// The ports are closed, so the calls succeed only if the running sidecar tunnels them.
@@ -201,15 +166,15 @@ async fn node_agent_meshes_restricted_namespace() -> Result<()> {
             restricted.wait_for_rollout("web").await?;
             restricted.wait_for_pod_ready("plain").await?;
             wait_until_served(restricted, "plain", &[format!("http://web:{METRICS_PORT}/")], "").await?;
-            ensure_refused(restricted, "plain", &protocol_urls("web", 80)).await?;
+            ensure_rejected(restricted, "plain", &protocol_urls("web", 80)).await?;
 
-            // If the client started before its rules existed, its first requests would be refused too.
+            // If the client started before its rules existed, its first requests would be rejected too.
             let report_port = LOAD_REPORT_PORT.to_string();
             let client = pod("client", &LoadGenerator::container_args("http://web/", &report_port));
             restricted.apply(&[with_injection_enabled(client)]).await?;
             LoadGenerator::attach(restricted, "client").await?.ensure_no_failures().await?;
             let report = fetch_report(restricted, "client").await?;
-            ensure!(report.capture == MeshCapture::Filtered, "{report:?}");
+            ensure!(report.capture == MeshCapture::Transparent, "{report:?}");
             Ok(())
         })
         .await

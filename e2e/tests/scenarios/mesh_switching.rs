@@ -1,21 +1,20 @@
 //! Switches the mesh from off through Permissive to Strict and back, under load.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use crds::{
     mesh::{EdgeTransport, MeshCapture},
-    names::{annotations, labels},
+    names::{SIDECAR_CONTAINER, annotations, labels},
     policy::conditions,
     settings::MeshMode,
 };
 use e2e::{
     LoadGenerator, Namespace,
     mesh::{
-        POLICY_NAME, PROPAGATION_TIMEOUT, fetch_report, mesh_policy, protocol_urls, protocols_deployment,
-        protocols_service, wait_for_mode, wait_until_served,
+        POLICY_NAME, PROPAGATION_TIMEOUT, ensure_rejected, fetch_report, mesh_policy, protocol_urls,
+        protocols_deployment, protocols_service, send, start_load, switch_mode, wait_for_item, wait_for_mode,
+        wait_until_served, wait_until_served_by, with_account,
     },
-    with_namespace,
+    pod_ip, with_namespace,
     workload::{GRPC_PORT, HTTP_PORT, TCP_PORT},
 };
 use k8s_openapi::api::core::v1::Pod;
@@ -24,6 +23,7 @@ use serde_json::json;
 use testkit::{
     eventually,
     manifests::{LOAD_REPORT_PORT, pod, policy},
+    sidecar_restarts,
 };
 
 /// The steps after the start without sidecars. `None` switches the mesh off.
@@ -32,12 +32,55 @@ const STEPS: [Option<MeshMode>; 4] =
 
 #[tokio::test]
 async fn no_failures_with_redirect() -> Result<()> {
-    check_switching(MeshCapture::Redirect).await
+    check_switching(MeshCapture::Transparent).await
 }
 
 #[tokio::test]
 async fn no_failures_with_hosts_file() -> Result<()> {
     check_switching(MeshCapture::HostsFile).await
+}
+
+#[tokio::test]
+async fn mode_and_open_ports_change_without_restart() -> Result<()> {
+    with_namespace("switching-live", async |ns| {
+        let policy = |mode: MeshMode, open: &[u16]| mesh_policy("Redirect", json!({"mode": mode, "open": [{"ports": open}]}));
+        ns.apply(&[protocols_service("web", "web"), pod("plain", &["sleep"])]).await?;
+        ns.apply_policy(&policy(MeshMode::Permissive, &[LOAD_REPORT_PORT])).await?;
+        ns.enable_injection().await?;
+        ns.apply(&with_account("web", protocols_deployment("web", 2))).await?;
+        let servers = ns.wait_for_rollout("web").await?;
+        let client = start_load(ns, "client").await?;
+        ns.wait_for_pod_ready("plain").await?;
+        let urls = protocol_urls("web", 80);
+        wait_until_served(ns, "plain", &urls, "order").await?;
+        let mut edge = json!({
+            "from": {"name": "pod/plain"}, "to": [{"name": "deploy/web"}], "port": TCP_PORT, "security": "plain",
+            "failsInStrict": true,
+        });
+        wait_for_item(ns, "edges", &edge).await?;
+
+        switch_mode(ns, MeshMode::Strict).await?;
+        ensure_rejected(ns, "plain", &urls).await?;
+        edge["security"] = json!("rejected");
+        wait_for_item(ns, "edges", &edge).await?;
+        let log = ns.kubectl(&["logs", "-lapp=web", "-c", SIDECAR_CONTAINER, "--tail=-1"], "").await?.stdout;
+        let caller = pod_ip(&ns.wait_for_pod_ready("plain").await?)?.to_string();
+        ensure!(log.contains(&caller), "no sidecar logged the rejection of {caller}: {log}");
+        client.ensure_no_failures().await?;
+
+        ns.apply(&[policy(MeshMode::Strict, &[LOAD_REPORT_PORT, HTTP_PORT])]).await?;
+        wait_until_served(ns, "plain", &urls[..1], "order").await?;
+        ensure_rejected(ns, "plain", &urls[1..]).await?;
+
+        switch_mode(ns, MeshMode::Permissive).await?;
+        let responses = send(ns, "plain", &urls, "order").await?;
+        ensure!(responses.values().all(Result::is_ok), "{responses:#?}");
+        wait_until_served_by(&client, &servers).await?;
+        client.ensure_no_failures().await?;
+        ensure!(ns.pods("app!=plain").await?.iter().all(|pod| sidecar_restarts(pod) == 0), "a sidecar restarted");
+        Ok(())
+    })
+    .await
 }
 
 async fn check_switching(capture: MeshCapture) -> Result<()> {
@@ -50,7 +93,7 @@ async fn check_switching(capture: MeshCapture) -> Result<()> {
         wait_until_served(ns, "probe", &protocol_urls("web", 80), "order").await?;
         delete_pod(ns, "probe").await?;
 
-        let mut client = start_client(ns, "client-0").await?;
+        let mut client = start_load(ns, "client-0").await?;
         for (step, mode) in (1..).zip(STEPS) {
             let next = run_step(ns, capture, mode, client, &format!("client-{step}")).await;
             client = next.with_context(|| format!("{capture:?}, step {step}, to {mode:?}"))?;
@@ -70,7 +113,7 @@ async fn run_step<'a>(
     new_client: &str,
 ) -> Result<LoadGenerator<'a>> {
     set_mode(ns, capture, mode).await?;
-    let new_client = start_client(ns, new_client).await?;
+    let new_client = start_load(ns, new_client).await?;
     let old_servers = ns.pods("app=web").await?;
     ns.kubectl(&["rollout", "restart", "deployment/web"], "").await?.require_success()?;
     let servers = ns.wait_for_rollout("web").await?;
@@ -88,12 +131,8 @@ async fn run_step<'a>(
             ensure!(!pod.annotations().contains_key(annotations::INJECTED_POLICY), "{name} has a sidecar");
             continue;
         }
-        let is_filtered = capture.redirects() && mode == Some(MeshMode::Strict);
         let report = fetch_report(ns, &name).await?;
-        ensure!(
-            report.capture == if is_filtered { MeshCapture::Filtered } else { capture },
-            "{name}: {report:?}"
-        );
+        ensure!(report.capture == capture, "{name}: {report:?}");
     }
     if mode.is_some() {
         wait_until_encrypted(ns, &new_client.pod).await?;
@@ -103,9 +142,10 @@ async fn run_step<'a>(
 
 /// Updates the policy and the namespace's label, and waits until the running sidecars have the change.
 async fn set_mode(ns: &Namespace, capture: MeshCapture, mode: Option<MeshMode>) -> Result<()> {
+    let capture = if capture.redirects() { "Redirect" } else { "HostsFile" };
     let (policy, label) = match mode {
         Some(mode) => (
-            mesh_policy(capture.as_str(), json!({"mode": mode, "open": [{"ports": [LOAD_REPORT_PORT]}]})),
+            mesh_policy(capture, json!({"mode": mode, "open": [{"ports": [LOAD_REPORT_PORT]}]})),
             format!("{}={}", labels::INJECT, labels::INJECT_ENABLED),
         ),
         None => (policy(POLICY_NAME, &[]), format!("{}-", labels::INJECT)),
@@ -120,16 +160,6 @@ async fn set_mode(ns: &Namespace, capture: MeshCapture, mode: Option<MeshMode>) 
         wait_for_mode(ns, &pod.name_any(), mode.unwrap_or_default()).await?;
     }
     Ok(())
-}
-
-/// Starts a pod that sends ten HTTP POST requests, gRPC calls and TCP connections per second.
-async fn start_client<'a>(ns: &'a Namespace, name: &str) -> Result<LoadGenerator<'a>> {
-    let urls = protocol_urls("web", 80).join(" --url ");
-    let command = format!(
-        "load --url {urls} --method POST --body order --rate 30 --concurrency 2 --report-port {LOAD_REPORT_PORT}"
-    );
-    ns.apply(&[pod(name, &command.split(' ').collect::<Vec<_>>())]).await?;
-    LoadGenerator::attach(ns, name).await
 }
 
 async fn stop_client(ns: &Namespace, client: LoadGenerator<'_>) -> Result<()> {
@@ -147,21 +177,6 @@ async fn stop_client(ns: &Namespace, client: LoadGenerator<'_>) -> Result<()> {
 async fn delete_pod(ns: &Namespace, name: &str) -> Result<()> {
     ns.api::<Pod>().delete(name, &DeleteParams::default()).await?;
     ns.wait_for_pod_deleted(name).await
-}
-
-/// Waits until `servers` have answered the client in all three protocols.
-async fn wait_until_served_by(client: &LoadGenerator<'_>, servers: &[Pod]) -> Result<()> {
-    let earlier = client.report().await?;
-    eventually(Duration::from_secs(30), &format!("the new servers answer {}", client.pod), async || {
-        let report = client.report().await?;
-        let responses = report.backends_since(&earlier);
-        let is_served = |protocol: &&str| {
-            servers.iter().any(|pod| responses.contains_key(&format!("{} {protocol}", pod.name_any())))
-        };
-        ensure!(["http", "grpc", "tcp"].iter().all(is_served), "{report:#?}");
-        Ok(Some(()))
-    })
-    .await
 }
 
 async fn wait_until_encrypted(ns: &Namespace, client: &str) -> Result<()> {
