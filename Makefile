@@ -43,7 +43,7 @@ SUITES := $(patsubst %/main,%,$(basename $(wildcard $(TEST_DIRS:=/*.rs) $(TEST_D
 LOCAL_TESTS := --lib --bins $(addprefix --test=,$(notdir $(filter-out $(API_SUITES) $(OTHER_SUITES),$(SUITES))))
 API_TESTS := $(addprefix --test=,$(notdir $(API_SUITES)))
 # The other scenarios need both IP families or a database image, or do not depend on the IP family.
-IPV6_SCENARIOS := $(patsubst %,--skip=%::,all_parts configuration databases dual_stack platform references routes webhooks)
+IPV6_SCENARIOS := $(patsubst %,--skip=%::,all_parts applications configuration databases dual_stack platform references routes webhooks)
 IPV6_SCENARIOS += --skip=examples::all_in_one
 # Many tests wait on sockets and timers, so use more test threads than there are cores. The runner unlocks libtest's
 # --report-time; setting the variable for cargo itself would rebuild dependencies.
@@ -97,7 +97,7 @@ test-link: ## Test the linker flags with an older and a newer glibc
 .PHONY: test-privileged
 test-privileged: ## Run the socket and process tests that create namespaces
 	hack/install-packages iproute2:ip mount nftables:nft procps:/bin/kill util-linux:unshare
-	$(CARGO) test --workspace --lib --test http --test kv --test l4 --test process privileged::
+	$(CARGO) test --workspace --lib --test http --test identity --test kv --test l4 --test process privileged::
 
 .PHONY: test-long
 test-long: test-images ## Run the cluster scenarios that take minutes each (part of `release`, not of `test-all`)
@@ -169,6 +169,10 @@ test-chart-monitoring: build ## Test the alerts, dashboard and scrape configurat
 test-scenarios: test-images ## Start a real cluster, run the scenarios and tear it down
 	TESTS=scenarios e2e/run
 
+.PHONY: test-applications
+test-applications: test-images ## Run Redis, NATS, etcd, PostgreSQL, nginx and Prometheus without the mesh and in both modes (`test-all` runs only Strict)
+	TESTS=scenarios e2e/run applications::
+
 .PHONY: test-e2e
 test-e2e: test-images ## Run the scenario, disruption and uninstall tests on a real cluster
 	e2e/run
@@ -178,7 +182,7 @@ test-ipv6: test-images ## Run the main scenarios on an IPv6-only cluster (not in
 	CLUSTER_IP_FAMILY=ipv6 TESTS="ipv6_only scenarios" e2e/run --apart ipv6 $(IPV6_SCENARIOS)
 
 .PHONY: test-multi-node
-test-multi-node: test-images ## Test zones, a drain and a disconnected node on a cluster with three nodes (not in `test-all`)
+test-multi-node: test-images ## Test zones, the mesh, a drain and a disconnected node on a cluster with three nodes (not in `test-all`)
 	CLUSTER_NODES=3 TESTS=multi_node e2e/run --apart multi-node
 
 .PHONY: test-spark
@@ -207,7 +211,7 @@ test-conformance: test-images ## Run the Gateway API mesh conformance tests on a
 	IMAGES_BIN=$(DEBUG) e2e/conformance/run
 
 .PHONY: test-versions
-test-versions: test-images ## Test version skew against the operator from an earlier commit (not in `test-all`; builds that operator once)
+test-versions: test-images ## Test version skew and a mesh's upgrade against earlier commits (not in `test-all`; builds them once)
 	TESTS=versions e2e/run
 
 .PHONY: lint
@@ -296,6 +300,7 @@ bench-l4: ## Benchmark TCP and UDP listeners, and compare with HAProxy and nginx
 bench-operator: ## Benchmark the operator against a real API server with thousands of pods and hundreds of policies
 	$(CARGO) bench --profile release --workspace --bench webhook
 	$(CARGO) bench --profile release --workspace --bench scale
+	$(CARGO) bench --profile release --workspace --bench scale -- --lookups
 
 .PHONY: bench-kv
 bench-kv: ## Benchmark the key-value store: compared with Valkey and Redis, in replicated groups, and its core alone

@@ -72,3 +72,14 @@ make_busybox_root() {
     [[ $applet == busybox ]] || ln -sf busybox "$1/bin/$applet"
   done
 }
+
+# make_program_root DIR PROGRAM...: creates a root file system with busybox, a user, and the programs and their
+# shared libraries at their original paths.
+make_program_root() {
+  make_busybox_root "$1"
+  ldd "${@:2}" | awk '$2 == "=>" {print $3} $2 ~ /^\(/ && $1 ~ /^\// {print $1}' | sort -u |
+    xargs cp -L --parents -t "$@"
+  mkdir -p "$1/etc"
+  echo 'app:x:65532:65532::/tmp:/bin/sh' >"$1/etc/passwd"
+  echo 'hosts: files dns' >"$1/etc/nsswitch.conf"
+}

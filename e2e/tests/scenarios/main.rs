@@ -2,6 +2,7 @@
 
 mod admission;
 mod all_parts;
+mod applications;
 mod balancing;
 mod cache;
 mod configuration;
@@ -11,6 +12,9 @@ mod dual_stack;
 mod examples;
 mod key_value;
 mod mesh;
+mod mesh_access;
+mod mesh_addresses;
+mod mesh_outage;
 mod mesh_strict;
 mod mesh_switching;
 mod mesh_teams;
