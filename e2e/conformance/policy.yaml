@@ -1,4 +1,3 @@
-# The mesh is Permissive, because one test calls a pod IP directly.
 apiVersion: sidecar.io/v1alpha1
 kind: ClusterSidecarPolicy
 metadata:
@@ -9,4 +8,4 @@ spec:
     - {key: gateway-conformance, operator: Exists}
   capture: Redirect
   mesh:
-    namespaces: [gateway-conformance-mesh]
+    mode: Strict

@@ -6,6 +6,7 @@ mod certificates;
 mod chaos;
 mod identity;
 mod killer;
+mod mesh;
 mod missed;
 mod operator_outage;
 mod outage;

@@ -4,5 +4,6 @@
 mod disconnect;
 mod drain;
 mod gossip;
+mod mesh;
 mod support;
 mod zones;

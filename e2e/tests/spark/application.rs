@@ -1,9 +1,12 @@
 //! `deploy/examples/spark-application.yaml` and variants of it, run by the real Spark operator.
 
 use anyhow::{Context, Result, ensure};
-use crds::names::SIDECAR_CONTAINER;
-use e2e::{Namespace, has_condition, with_exclusive_cluster};
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use crds::{names::SIDECAR_CONTAINER, settings::MeshMode};
+use e2e::{
+    Namespace, PacketCapture, container_status,
+    mesh::{mesh_policy, switch_mode},
+    pod_ip, with_exclusive_cluster,
+};
 use kube::ResourceExt;
 use serde_json::json;
 use testkit::{eventually, injected_sidecar, sidecar_restarts};
@@ -29,25 +32,6 @@ async fn run_scenario(
     .await
 }
 
-fn container_status<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
-    let status = pod.status.as_ref()?;
-    let mut statuses = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    statuses.find(|status| status.name == container)
-}
-
-/// Sends SIGKILL to a container, and waits until the kubelet has restarted it.
-async fn kill_container(ns: &Namespace, pod: &str, container: &str) -> Result<()> {
-    let running = ns.wait_for_pod_ready(pod).await?;
-    let status = container_status(&running, container).context("the container has no status")?;
-    let id = status.container_id.as_deref().context("the container has no ID")?;
-    ns.cluster.run_cluster_script(&["kill-container", id]).await?;
-    let has_restarted = |pod: &Pod| {
-        container_status(pod, container).is_some_and(|now| now.restart_count > status.restart_count)
-            && has_condition(pod, "Ready")
-    };
-    ns.wait_for_pod(pod, "has restarted its container", has_restarted).await.map(drop)
-}
-
 #[tokio::test]
 async fn example_survives_server_and_sidecar_kills() -> Result<()> {
     run_scenario("spark-example", &[], async |ns, spark| {
@@ -61,9 +45,9 @@ async fn example_survives_server_and_sidecar_kills() -> Result<()> {
         })
         .await?;
 
-        kill_container(spark.storage, "minio-1", "minio").await?;
+        spark.storage.kill_container("minio-1", "minio").await?;
         for pod in application.pods().await? {
-            kill_container(ns, &pod.name_any(), SIDECAR_CONTAINER).await?;
+            ns.kill_container(&pod.name_any(), SIDECAR_CONTAINER).await?;
         }
         ns.kubectl(&["exec", "wordcount-driver", "--", "touch", stop_file], "").await?.require_success()?;
 
@@ -74,6 +58,37 @@ async fn example_survives_server_and_sidecar_kills() -> Result<()> {
         let results = spark.results("wordcount").await?;
         let is_correct = results.len() >= 2 && results.iter().all(|words| *words == spark.total_words);
         ensure!(is_correct, "each round should count all words: {results:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn example_shuffles_in_strict_mesh() -> Result<()> {
+    run_scenario("spark-mesh", &[], async |ns, spark| {
+        let storage = spark.storage;
+        storage.apply_policy(&mesh_policy("Redirect", json!({}))).await?;
+        storage.enable_injection().await?;
+        spark.recreate_storage().await?;
+        switch_mode(storage, MeshMode::Strict).await?;
+        let mut mesh = mesh_policy("Redirect", json!({"mode": "Strict"}));
+        mesh["spec"]["combine"] = json!(true);
+        ns.apply_policy(&mesh).await?;
+
+        let mut capture = PacketCapture::start(&ns.cluster).await?;
+        let mut application = SparkApplication::from_example(ns, "wordcount", 2)?;
+        // Otherwise, the first executor could finish the job alone.
+        application.spec["sparkConf"]["spark.scheduler.maxRegisteredResourcesWaitingTime"] = json!("300s");
+        application.submit().await?;
+        let pods = [application.wait_for_completion().await?, storage.pods("").await?].concat();
+        ensure!(spark.results("wordcount").await? == [spark.total_words]);
+
+        let tunnels = capture.ensure_encrypted(&pods)?.tunnels;
+        let executors: Vec<_> =
+            ns.pods("spark-role=executor").await?.iter().map(pod_ip).collect::<Result<_>>()?;
+        let has_shuffled =
+            tunnels.iter().any(|(from, to)| executors.contains(from) && executors.contains(&to.ip()));
+        ensure!(has_shuffled, "the executors {executors:?} did not call each other: {tunnels:?}");
         Ok(())
     })
     .await

@@ -60,6 +60,16 @@ impl SparkFixture<'_> {
         .await
     }
 
+    /// Replaces MinIO's pods, which empties their drives, and uploads the texts again.
+    pub(crate) async fn recreate_storage(&self) -> Result<()> {
+        self.jobs.kubectl(&["delete", "job/texts"], "").await?.require_success()?;
+        let delete = ["delete", "statefulset/minio", "--cascade=foreground", "--timeout=5m"];
+        self.storage.kubectl(&delete, "").await?.require_success()?;
+        self.storage.kubectl(&["apply", "-f", "-"], include_str!("minio.yaml")).await?.require_success()?;
+        wait_for_minio(self.storage).await?;
+        upload_texts(self.jobs).await.map(drop)
+    }
+
     /// Runs the job to completion.
     pub(crate) async fn submit(&self, job: &WordCountJob) -> Result<()> {
         let WordCountJob { name, rounds } = job;

@@ -1,6 +1,8 @@
 //! Two operator versions running side by side, as in a stalled rollout. Both serve, and they take turns as
 //! the leader.
 
+mod mesh;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result};
