@@ -310,6 +310,10 @@ bench-kv: ## Benchmark the key-value store: compared with Valkey and Redis, in r
 bench-cache: ## Benchmark the S3 cache on disk and in a bucket, next to nginx and direct access
 	e2e/bench/run cache
 
+.PHONY: bench-queries
+bench-queries: build ## Count the bytes that MinIO sends for ten Parquet queries, with and without the disk cache
+	"$$(hack/tool python-clients e2e/bench/requirements.txt)" e2e/bench/lib/queries.py "$$(hack/tool minio)" $(DEBUG)/sidecar
+
 .PHONY: cluster-up
 cluster-up: ## Start a real cluster: the one in KUBECONFIG, a kind cluster, or a single node on this machine
 	e2e/cluster/up
