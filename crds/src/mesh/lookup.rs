@@ -102,7 +102,11 @@ pub struct PodRecord {
 
 impl PodRecord {
     pub fn protocol(&self, port: u16) -> MeshProtocol {
-        self.protocols.iter().find(|(number, _)| *number == port).map(|(_, protocol)| *protocol).unwrap_or_default()
+        self.protocols
+            .iter()
+            .find(|(number, _)| *number == port)
+            .map(|(_, protocol)| *protocol)
+            .unwrap_or_default()
     }
 }
 
