@@ -82,6 +82,7 @@ fn strict_stops_using_open_plaintext_connections() {
     assert_eq!(post(&mut stream).0, 200);
     client.write_config(&mesh_config(&strict(), &[&service]).to_string());
     retry("the calls fail", || (post(&mut stream).0 == 503).then_some(()));
+    wait_for_edge(&client, "cart", EdgeProtocol::Http, EdgeTransport::NoBackend);
 }
 
 #[test]

@@ -199,7 +199,7 @@ impl TunnelPeer {
                 if self.client.log_throttle.should_log() {
                     tracing::warn!(destination = %self.target.address, "refusing a call: {cause}");
                 }
-                return Err(io::Error::new(io::ErrorKind::HostUnreachable, *cause));
+                return Err(self.record_unsent(io::Error::new(io::ErrorKind::HostUnreachable, *cause)));
             }
             ConnectAction::Tunnel(tunnel) => match self.try_tunnel(call, tunnel).await? {
                 TunnelOutcome::Open(socket) => return Ok(socket),
@@ -261,8 +261,16 @@ impl TunnelPeer {
             && (is_only_check || self.fall_back(reason, &error))
         {
             true => Ok(TunnelOutcome::Plaintext(reason)),
-            false => Err(error),
+            false => Err(self.record_unsent(error)),
         }
+    }
+
+    /// Keeps a call that was never sent from being counted with earlier plaintext calls.
+    fn record_unsent(&self, error: io::Error) -> io::Error {
+        if self.client.is_strict() && !matches!(*self.state.lock(), PeerState::Confirmed(_)) {
+            self.edge.store(None);
+        }
+        error
     }
 
     fn may_fall_back(&self, plan: &TunnelPlan) -> bool {
