@@ -151,7 +151,11 @@ impl KernelDestinations {
         // In an outage, a Service may gain pods and an address may pass to a meshed pod unnoticed.
         if self.lookups.is_up_to_date() {
             for (address, (subscription, _)) in &sets.direct {
-                if subscription.borrow().current_answer() == Some(&LookupAnswer::Unknown) {
+                let is_unmeshed = match subscription.borrow().current_answer() {
+                    Some(LookupAnswer::Service(record)) => record.service.port(address.port()).is_none(),
+                    answer => answer == Some(&LookupAnswer::Unknown),
+                };
+                if is_unmeshed {
                     actions.insert(*address, SocketPriority::Direct);
                 }
             }

@@ -142,7 +142,9 @@ async fn connect_to(
             other_ip = pod.ips.iter().copied().find(|ip| lookup.is_current && *ip != destination.ip());
         }
         (Some(LookupAnswer::UnmeshedPod(service)), _) => target.service = service.as_str().into(),
-        (Some(LookupAnswer::Unknown), Some(destinations)) => destinations.add_direct(destination),
+        (Some(LookupAnswer::Unknown | LookupAnswer::Service(_)), Some(destinations)) => {
+            destinations.add_direct(destination)
+        }
         _ => {}
     }
     match (dial(state, target, is_http).await, other_ip) {

@@ -3,6 +3,7 @@ use std::{
     io::{BufRead, BufReader, ErrorKind, Write},
     net::{TcpListener, TcpStream},
     thread,
+    time::Duration,
 };
 
 use serde_json::{Value, json};
@@ -142,6 +143,11 @@ fn refuses_empty_service_and_closed_port_until_they_open() {
         Some(call(client, "10.96.0.9:5432")).filter(|outcome| *outcome != Refused)
     });
     assert_eq!(outcome, Served);
+
+    shell("ip route add blackhole 10.96.0.9");
+    let connect =
+        || TcpStream::connect_timeout(&"10.96.0.9:7777".parse().unwrap(), Duration::from_millis(200));
+    retry("connect() fails on a port that the Service lacks", || client.enter(connect).err());
 
     assert_eq!([(); 2].map(|()| call(client, "10.0.0.3:81")), [Reset, Refused]);
     listen(server, "0.0.0.0:81");
