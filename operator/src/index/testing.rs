@@ -10,6 +10,7 @@ use crds::{
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Namespace, Node, Pod, Service},
     discovery::v1::EndpointSlice,
+    networking::v1::ServiceCIDR,
     rbac::v1::{Role, RoleBinding},
 };
 use kube::{
@@ -201,6 +202,8 @@ pub(crate) fn empty_synced_index() -> Index {
     index.namespaces.apply_event::<PartialObjectMeta<Namespace>>(Event::InitDone, NamespaceInfo::parse);
     index.pods.apply_event::<PartialObjectMeta<Pod>>(Event::InitDone, |pod| PodInfo::parse(pod, false));
     index.nodes.apply_event::<Node>(Event::InitDone, NodeInfo::parse);
+    index.networks.service_ranges.apply_event::<ServiceCIDR>(Event::InitDone, |_| None);
+    index.apply_pod_addresses(Event::InitDone);
     index.http_routes.apply_event::<DeserializeGuard<RouteObject<false>>>(Event::InitDone, RouteInfo::parse);
     index.grpc_routes.apply_event::<DeserializeGuard<RouteObject<true>>>(Event::InitDone, RouteInfo::parse);
     index
