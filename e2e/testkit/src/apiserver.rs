@@ -31,7 +31,8 @@ use crate::{
     free_port, repo_root,
 };
 
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// An API server can take over a minute to start while other tests keep all cores busy.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 const ADMIN_TOKEN: &str = "test-administrator";
 
 /// A running pair of etcd and kube-apiserver.
