@@ -32,8 +32,8 @@ pub(super) struct ProbeRequest {
 }
 
 impl ProbeRequest {
-    /// Of the caller's headers, only a `User-Agent` in the kubelet's format is passed on, because applications
-    /// recognize probes by it.
+    /// The request takes only one header from the caller: a `User-Agent` in the kubelet's format, because
+    /// applications recognize probes by it.
     pub(super) fn new(
         action: &HTTPGetAction,
         address: SocketAddr,
