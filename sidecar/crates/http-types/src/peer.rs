@@ -89,6 +89,11 @@ impl DownstreamPeer {
         self.mesh_caller.as_ref()?.request_rules()
     }
 
+    /// Returns `true` if HTTP/2 CONNECT requests are forwarded, provided that the request rules allow them.
+    pub fn may_send_connect(&self) -> bool {
+        self.may_pass_through && self.mesh_caller.as_ref().is_none_or(|caller| !caller.is_declared_http())
+    }
+
     /// Returns how long the connection may stay open between requests.
     #[inline]
     pub fn idle_timeout(&self, configured: Duration) -> Duration {

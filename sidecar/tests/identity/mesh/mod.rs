@@ -2,8 +2,10 @@
 
 mod access;
 mod client_id;
+mod connect_streams;
 mod fallback;
 mod grpc;
+mod http10;
 mod inbound;
 mod lifecycle;
 mod listeners;

@@ -20,7 +20,7 @@ const MALFORMED: [&str; 7] = [
 ];
 
 /// Responds to each request with its head.
-fn serve_head(stream: TcpStream) {
+pub(super) fn serve_head(stream: TcpStream) {
     let mut stream = BufReader::new(stream);
     while let Some(head) = read_head(&mut stream) {
         let _ = write!(stream.get_mut(), "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{head}", head.len());

@@ -7,7 +7,7 @@ use std::{
 
 use crds::settings::{MeshGrpcMethod, MeshRequestMatch, PublicRequest};
 use sidecar_http_types::{
-    message::{BadRequest, RequestHead},
+    message::{BadRequest, Method, RequestHead},
     peer::DownstreamPeer,
     reply::Rejection,
 };
@@ -100,7 +100,10 @@ impl MeshMatcher {
 
     pub(crate) fn matches(&self, request: &RequestHead) -> bool {
         // Protocols such as h2c and SPDY carry further requests, which could not be checked.
-        if request.requests_upgrade && !request.offers_only_websocket() || request.needs_h2c_upgrade() {
+        if request.requests_upgrade && !request.offers_only_websocket()
+            || request.needs_h2c_upgrade()
+            || request.method == Method::Connect
+        {
             return false;
         }
         self.http.matches(request)

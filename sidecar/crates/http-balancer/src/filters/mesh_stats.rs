@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crds::mesh::EdgeProtocol;
-use sidecar_http_types::message::RequestHead;
+use sidecar_http_types::message::{Method, RequestHead};
 use sidecar_net::mesh::CallOutcome;
 
 use super::Filters;
@@ -19,8 +19,10 @@ pub(super) fn record(
         has_failed: has_failed(context),
         is_denied: false,
         // The duration of an upgraded or passed-through connection is not a latency.
-        latency: (context.status.get() != Some(101) && !context.peer.is_passed_through.get())
-            .then(|| started_at.elapsed()),
+        latency: (context.status.get() != Some(101)
+            && !context.peer.is_passed_through.get()
+            && request.is_none_or(|request| request.method != Method::Connect))
+        .then(|| started_at.elapsed()),
         grpc_method: request.filter(|request| request.is_grpc_call).map(RequestHead::path),
     };
     if let Some(caller) = &context.peer.mesh_caller {

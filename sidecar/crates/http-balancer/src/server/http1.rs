@@ -2,6 +2,8 @@
 
 use std::{pin::Pin, rc::Rc};
 
+use crds::mesh::MeshListenerName;
+
 use super::{
     connection::{NextAction, ServerConnection},
     pass_through, respond,
@@ -44,6 +46,10 @@ async fn serve_request(
     let parse_result = match head {
         Ok(Some(length)) => {
             connection.downstream.stream.consume(length);
+            if buffers.request.may_be_http10() && MeshListenerName::parse(&worker.upstream.listener).is_some()
+            {
+                buffers.request.preserve_http10(connection.downstream.stream.is_tunnel());
+            }
             Ok(())
         }
         Ok(None) => {

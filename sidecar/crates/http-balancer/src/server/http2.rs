@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
-use http2::Connection;
-use sidecar_http_types::peer::DownstreamPeer;
+use http2::{Connection, Settings};
+use sidecar_http_types::{message::BadRequest, peer::DownstreamPeer};
 use tokio::{task::unconstrained, time::Instant};
 
 use super::{
@@ -82,7 +82,8 @@ pub(super) async fn serve(
     } else {
         peer.idle_timeout(worker.settings().timeouts.idle)
     };
-    let protocol = Connection::server(worker.settings().client_http2, now.into_std());
+    let settings = Settings { extended_connect: peer.may_send_connect(), ..worker.settings().client_http2 };
+    let protocol = Connection::server(settings, now.into_std());
     let session = Http2Session::new(
         protocol,
         Arc::clone(worker.upstream.limit_violations()),
@@ -247,7 +248,15 @@ async fn serve_slot(worker: Rc<HttpWorker>, inbound: DownstreamStream, peer: Rc<
     loop {
         poll_fn(|context| connection.downstream.poll_request(context)).await;
         let mut buffers = worker.acquire_buffers();
-        let parse_result = connection.downstream.take_request(&mut buffers.request);
+        let parse_result = match connection.downstream.take_request(&mut buffers.request) {
+            Err(BadRequest::ConnectUnsupported)
+                if connection.downstream.context.peer.may_send_connect()
+                    && worker.filters().routes().is_none() =>
+            {
+                Ok(())
+            }
+            result => result,
+        };
         // Boxed so that an idle slot does not hold the memory that a request needs.
         pin_in_place(|| respond::serve(&worker, &mut connection, &mut buffers, parse_result)).await;
         connection.downstream.finish_request();

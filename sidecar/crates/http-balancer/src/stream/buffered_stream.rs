@@ -8,6 +8,7 @@ use std::{
 
 use sidecar_http_types::message::{Framing, RequestEdits, RequestHead, ResponseHead, Trailers};
 use sidecar_net::{
+    Socket, Stream,
     buffer::{Buffer, SMALL_BUFFER_SIZE},
     is_missing_close_notify,
 };
@@ -56,6 +57,11 @@ impl BufferedStream {
         let has_started_response = self.is_first_status_byte_written();
         let Transport::Socket(stream) = &mut self.transport else { return false };
         !has_started_response && sidecar_net::mesh::try_stop_parsing(stream, &buffered)
+    }
+
+    /// Returns `true` for an HTTP/1 connection with another sidecar of the mesh.
+    pub(crate) fn is_tunnel(&self) -> bool {
+        matches!(&self.transport, Transport::Socket(Stream::Plain(Socket::Tunnel(_))))
     }
 
     pub(crate) fn from_cached_body(mut body: CachedBodyStream) -> Self {
@@ -169,12 +175,13 @@ impl BufferedStream {
 
     /// Queues a request head for a backend.
     pub(crate) fn write_request(&mut self, request: &RequestHead, edits: RequestEdits<'_>) {
+        let is_tunnel = self.is_tunnel();
         match &mut self.transport {
             Transport::Http2Upstream(outbound) => {
                 outbound.send_request(request, edits);
                 self.output.needs_flush = true;
             }
-            _ => request.write(self.output.buffer_mut(), edits),
+            _ => request.write_for_hop(self.output.buffer_mut(), edits, is_tunnel),
         }
     }
 

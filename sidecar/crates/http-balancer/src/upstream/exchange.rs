@@ -190,6 +190,8 @@ impl UpstreamExchange {
         }
         if reusable {
             pool.checkin(connection, now);
+        } else if connection.expects_close {
+            pool.spawn_end_stream_wait(connection);
         }
         None
     }

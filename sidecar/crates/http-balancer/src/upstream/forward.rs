@@ -26,7 +26,8 @@ use sidecar_core::balance::{
 };
 use sidecar_http_types::{
     message::{
-        BadRequest, BadResponse, GrpcStatus, MAX_SIGNED_BODY_BYTES, RequestEdits, RequestHead, ResponseHead,
+        BadRequest, BadResponse, GrpcStatus, MAX_SIGNED_BODY_BYTES, Method, RequestEdits, RequestHead,
+        ResponseHead,
     },
     reply::{Rejection, UNPROCESSED_HEADER},
 };
@@ -276,6 +277,12 @@ impl Forwarder<'_> {
             AttemptError::NotSent => {
                 self.attempts.record_not_sent(pool, connection.reused);
                 true
+            }
+            // Only the client can turn a CONNECT stream into its HTTP/1.1 equivalent.
+            AttemptError::Unprocessed(UnprocessedRequest::Http1Required)
+                if self.upstream_request.request.method == Method::Connect =>
+            {
+                return Err(ForwardError::Reset(Reason::HTTP_1_1_REQUIRED));
             }
             // The backend requires HTTP/1.1, which has not been tried yet.
             AttemptError::Unprocessed(UnprocessedRequest::Http1Required)
@@ -578,7 +585,9 @@ impl Forwarder<'_> {
                 _ => AttemptError::Unprocessed(UnprocessedRequest::Http1Required),
             });
         }
-        let lacks_host = self.upstream_request.request.host().is_empty();
+        let preserves_http10 = self.upstream_request.request.preserves_http10()
+            && connection.stream.as_upstream_stream().is_none();
+        let lacks_host = self.upstream_request.request.host().is_empty() && !preserves_http10;
         let rewritten = self.upstream_request.edits.host.or(backend.host_override.as_deref());
         let host = rewritten.or_else(|| lacks_host.then(default_host));
         let signed = signature.map(|signature| &*signature.lines);
@@ -611,6 +620,10 @@ impl Forwarder<'_> {
             forward_interim: self.upstream_request.resume.is_none(),
         };
         let result = attempt.run(on_slow).await;
+        if preserves_http10 && result.is_ok() && !connection.stream.is_tunnel() {
+            self.response.keep_alive &= self.response.confirms_keep_alive(self.upstream_request.request);
+            connection.expects_close = !self.response.keep_alive;
+        }
         if self.response.status == 403
             && signature.is_some()
             && let Some(signer) =
@@ -663,6 +676,7 @@ impl Forwarder<'_> {
     fn required_protocol(&self, pool: &ConnectionPool) -> RequiredProtocol {
         let request = self.upstream_request.request;
         match pool.backend.protocol.unwrap_or_default() {
+            _ if request.method == Method::Connect => RequiredProtocol::Http2,
             BackendProtocol::Http2
                 if request.needs_upgrade() || self.client.context.peer.is_passed_through.get() =>
             {

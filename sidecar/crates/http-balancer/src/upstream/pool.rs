@@ -113,6 +113,9 @@ pub(crate) struct UpstreamConnection {
     pub(crate) reused: bool,
     /// Whether a client has started connection-based authentication on it. If so, no other client may use it.
     pub(crate) is_pinned: bool,
+    /// Whether the backend is about to close the connection. Closing it first would hold a local port in
+    /// TIME_WAIT for each request.
+    pub(super) expects_close: bool,
     is_tunnel: bool,
     /// Counts this connection toward the backend's open connections. `None` for an HTTP/2 stream, because its
     /// shared connection is counted separately.
@@ -448,9 +451,9 @@ impl ConnectionPool {
         }
     }
 
-    /// Waits in the background for END_STREAM, which many servers send shortly after a complete response. A
-    /// reset would cancel work that is still running on the backend.
-    fn spawn_end_stream_wait(&self, mut connection: Box<UpstreamConnection>) {
+    /// Waits in the background for END_STREAM or EOF, which many servers send shortly after a complete response.
+    /// A reset would cancel work that is still running on the backend.
+    pub(super) fn spawn_end_stream_wait(&self, mut connection: Box<UpstreamConnection>) {
         let mut closing_streams = self.end_stream_wait_tasks.borrow_mut();
         while closing_streams.try_join_next().is_some() {}
         closing_streams.spawn_local(async move {
@@ -521,18 +524,39 @@ impl UpstreamConnection {
     fn new(stream: Stream, open_guard: OpenConnectionGuard<BackendCounters>) -> Box<Self> {
         let is_tunnel = stream.socket().as_tunnel().is_some();
         let stream = BufferedStream::new(stream.into());
-        Box::new(Self { stream, reused: false, is_pinned: false, is_tunnel, open_guard: Some(open_guard) })
+        Box::new(Self {
+            stream,
+            reused: false,
+            is_pinned: false,
+            expects_close: false,
+            is_tunnel,
+            open_guard: Some(open_guard),
+        })
     }
 
     /// Wraps a stream that does not belong to any pool.
     pub(crate) fn unpooled(stream: BufferedStream) -> Box<Self> {
-        Box::new(Self { stream, reused: false, is_pinned: false, is_tunnel: false, open_guard: None })
+        Box::new(Self {
+            stream,
+            reused: false,
+            is_pinned: false,
+            expects_close: false,
+            is_tunnel: false,
+            open_guard: None,
+        })
     }
 
     /// Wraps an HTTP/2 stream. `reused` tells whether its connection has served requests before.
     fn from_http2_stream(stream: UpstreamStream, reused: bool) -> Box<Self> {
         let stream = BufferedStream::new(Transport::Http2Upstream(Box::new(stream)));
-        Box::new(Self { stream, reused, is_pinned: false, is_tunnel: false, open_guard: None })
+        Box::new(Self {
+            stream,
+            reused,
+            is_pinned: false,
+            expects_close: false,
+            is_tunnel: false,
+            open_guard: None,
+        })
     }
 
     /// Returns `true` if the connection is reserved for the same client's next request.

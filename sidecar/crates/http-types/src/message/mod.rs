@@ -9,6 +9,7 @@ mod fields;
 mod forwarded;
 mod framing;
 mod grpc;
+mod http10;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod oracle;
 mod proxy_header;

@@ -12,6 +12,7 @@ use super::{
     fields::{CONNECTION_UPGRADE_LINE, HeaderFields, ParseMode},
     forwarded::ForwardedHeaderPolicy,
     framing::FramingError,
+    http10::Http10Connection,
     is_equivalent_header_name, parse_header_lines,
     proxy_header::ProxyHeader,
     summary::{ContentLength, HeaderSummary},
@@ -112,6 +113,10 @@ pub struct RequestHead {
     /// which cannot be mistaken for a path.
     raw_authority: Option<Range<usize>>,
     is_host_missing: bool,
+    /// Set if the request must reach the application as HTTP/1.0.
+    pub(super) http10: Option<Http10Connection>,
+    /// The `:scheme` and `:protocol` of an extended CONNECT request (RFC 8441).
+    extended_connect: Option<[Range<usize>; 2]>,
 }
 
 /// Changes to apply to a request head when forwarding it, beyond the usual hop-by-hop handling.
@@ -201,7 +206,8 @@ impl RequestHead {
     }
 
     /// Builds the head from decoded HTTP/2 headers, which must contain only bytes that are valid in HTTP/1.1.
-    /// The method, path and host are available even if this fails.
+    /// The method, path and host are available even if this fails. After [`BadRequest::ConnectUnsupported`], the
+    /// request can still be forwarded over HTTP/2.
     pub fn load_decoded<'a>(
         &mut self,
         pseudo_headers: RequestPseudoHeaders<'a>,
@@ -226,6 +232,9 @@ impl RequestHead {
             self.fields.push_field(field, &mut summary);
         }
         if self.method == Method::Connect {
+            self.framing = if pseudo_headers.end_stream { Framing::None } else { Framing::Chunked };
+            (self.requests_upgrade, self.expects_continue) = (false, false);
+            (self.accepts_trailers, self.uses_connection_auth) = (false, false);
             return Err(BadRequest::ConnectUnsupported);
         }
         // `:path` must be a path or `*`, because an absolute URL could name a different host. It must also be
@@ -277,6 +286,40 @@ impl RequestHead {
         self.is_grpc_call = false;
         self.has_length_and_trailers = false;
         self.raw_authority = None;
+        self.http10 = None;
+        self.extended_connect = None;
+    }
+
+    pub fn set_extended_connect(&mut self, scheme: &[u8], protocol: &[u8]) {
+        self.extended_connect = Some([scheme, protocol].map(|value| self.fields.push_raw(value)));
+    }
+
+    /// Returns the `:scheme` and `:protocol` of an extended CONNECT request.
+    #[inline]
+    pub fn extended_connect(&self) -> Option<[&[u8]; 2]> {
+        Some(self.extended_connect.clone()?.map(|range| &self.fields.as_bytes()[range]))
+    }
+
+    /// Returns `false` if [`Self::preserve_http10`] would certainly have no effect.
+    #[inline]
+    pub fn may_be_http10(&self) -> bool {
+        self.version == Version::Http10 || self.fields.has_connection_options()
+    }
+
+    /// Makes a request that started as HTTP/1.0 reach the application in that version.
+    pub fn preserve_http10(&mut self, is_from_tunnel: bool) {
+        if self.version == Version::Http10 {
+            self.http10 = Some(Http10Connection::from_client(&self.fields));
+        } else if is_from_tunnel && self.framing != Framing::Chunked && !self.requests_upgrade {
+            // HTTP/1.0 has no chunks, so a server might take them for another request.
+            self.http10 = Http10Connection::from_tunnel(&self.fields);
+            self.expects_continue &= self.http10.is_none();
+        }
+    }
+
+    #[inline]
+    pub fn preserves_http10(&self) -> bool {
+        self.http10.is_some()
     }
 
     fn raw_authority(&self) -> Option<&[u8]> {
@@ -446,8 +489,14 @@ impl RequestHead {
         }
     }
 
-    /// Serializes the head for an HTTP/1.1 backend.
+    /// Serializes the head for an HTTP/1 backend.
+    #[inline]
     pub fn write(&self, out: &mut Vec<u8>, edits: RequestEdits<'_>) {
+        self.write_for_hop(out, edits, false);
+    }
+
+    /// Like [`Self::write`]. `is_tunnel` tells whether the next hop is another sidecar of the mesh.
+    pub fn write_for_hop(&self, out: &mut Vec<u8>, edits: RequestEdits<'_>, is_tunnel: bool) {
         out.reserve(self.fields.as_bytes().len() + edits.extra_lines.len() + HEAD_EXTRA_CAPACITY);
         out.extend_from_slice(self.method());
         out.push(b' ');
@@ -457,14 +506,17 @@ impl RequestHead {
             out.push(b'/');
         }
         out.extend_from_slice(path);
-        out.extend_from_slice(b" HTTP/1.1\r\n");
         let signature = OnceCell::new();
         let signature = || signature.get_or_init(|| self.signature());
         let covers = |name: &[u8]| edits.signature_lines.is_none() && signature().covers(name);
         let covers_host = || edits.signature_lines.is_none() && signature().covers_host();
+        // No option can be added to a signed `Connection` header.
+        let is_http10 = self.http10.is_some() && (!is_tunnel || covers(b"connection"));
+        out.extend_from_slice(if is_http10 { b" HTTP/1.0\r\n" } else { b" HTTP/1.1\r\n" });
         let host = edits.host.filter(|_| self.host().is_empty() || !covers_host());
-        let rewrites_host = self.authority.is_some() || self.is_host_missing || host.is_some();
-        if rewrites_host {
+        let omits_host = is_http10 && host.is_none() && self.host().is_empty();
+        let rewrites_host = self.authority.is_some() || self.is_host_missing || host.is_some() || omits_host;
+        if rewrites_host && !omits_host {
             out.extend_from_slice(b"Host: ");
             out.extend_from_slice(host.map_or(self.host(), str::as_bytes));
             out.extend_from_slice(b"\r\n");
@@ -494,6 +546,15 @@ impl RequestHead {
             let connection_line: &[u8] =
                 if self.requests_upgrade { CONNECTION_UPGRADE_LINE } else { b"Connection: te\r\n" };
             out.extend_from_slice(connection_line);
+        }
+        if let Some(connection) = self.http10
+            && !keep(ProxyHeader::Connection, b"connection")
+            && let Some(option) =
+                if is_http10 { connection.option() } else { Some(connection.tunnel_option()) }
+        {
+            for part in ["Connection: ", option, "\r\n"] {
+                out.extend_from_slice(part.as_bytes());
+            }
         }
         if self.requests_upgrade {
             self.fields.write_upgrade_protocols(out);

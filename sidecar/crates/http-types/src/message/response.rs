@@ -11,6 +11,7 @@ use super::{
     fields::{HeaderFields, ParseMode},
     framing::FramingError,
     grpc::GrpcStatus,
+    http10::Http10Connection,
     parse_header_lines,
     proxy_header::ProxyHeader,
     request::describe_parse_error,
@@ -183,6 +184,12 @@ impl ResponseHead {
             && self.framing != Framing::UntilClose
             && !may_send_extra_bytes;
         Ok(())
+    }
+
+    /// Returns `true` if both sides want to keep the connection, as they must say after an HTTP/1.0 request.
+    pub fn confirms_keep_alive(&self, request: &RequestHead) -> bool {
+        request.http10 == Some(Http10Connection::KeepAlive)
+            && self.fields.contains_token(ProxyHeader::Connection, "keep-alive")
     }
 
     fn is_bodiless(&self, request: &RequestHead) -> bool {

@@ -157,6 +157,11 @@ impl Caller {
         }
     }
 
+    /// Returns `true` if the application may trust the identity header on this port.
+    pub fn is_declared_http(&self) -> bool {
+        self.limits.lock().is_declared_http
+    }
+
     /// Returns a channel that changes after new rules have been applied to all callers of this pod.
     pub fn rule_changes(&self) -> watch::Receiver<()> {
         self.rule_changes.clone()

@@ -12,7 +12,7 @@ use std::{
 use http2::Reason;
 use sidecar_core::balance::AttemptOutcome;
 use sidecar_http_types::{
-    message::{ChunkError, Framing, RequestHead, ResponseHead},
+    message::{ChunkError, Framing, Method, RequestHead, ResponseHead},
     reply::RejectionCause,
 };
 
@@ -127,6 +127,9 @@ pub(super) async fn relay_response(
         }
     }
     download.finish_tap();
+    if request.method == Method::Connect && response.status < 300 {
+        Box::pin(finish_half_closed_stream(client, upload, &mut download, &mut exchange)).await;
+    }
     // Release the backend before the client sees the end of the response. The client's next request then
     // finds the connection in the pool and the in-flight count up to date.
     inflight.finish();
@@ -135,6 +138,27 @@ pub(super) async fn relay_response(
     connection.pinned_backend = pinned.filter(|_| should_pin);
     let close = close || should_pin && connection.pinned_backend.is_none();
     finish_response(client, &mut download, upload_complete, close).await
+}
+
+/// Relays the rest of a CONNECT stream that the backend has ended in its own direction.
+async fn finish_half_closed_stream(
+    client: &mut Downstream,
+    upload: &mut RequestUpload,
+    download: &mut BodyPump,
+    exchange: &mut UpstreamExchange,
+) {
+    let backend = &mut exchange.connection.stream;
+    poll_fn(|context| {
+        if !upload.is_in_progress()
+            || matches!(download.poll_flush_tail(context, &mut client.stream), Poll::Ready(Err(_)))
+            || upload.poll(context, &mut client.stream, backend).is_ready()
+        {
+            return Poll::Ready(());
+        }
+        backend.as_upstream_stream().map_or(Poll::Ready(()), |stream| stream.poll_failed(context))
+    })
+    .await;
+    client.context.record_body_bytes(upload.bytes_sent(), 0);
 }
 
 /// Flushes the rest of the response and decides what happens to the connection.

@@ -79,6 +79,10 @@ impl UpstreamStream {
         }
         let end_stream = request.framing == Framing::None;
         let connection = &mut session.connection;
+        if request.extended_connect().is_some() && !connection.peer_supports_extended_connect() {
+            self.send_error = Some(UnprocessedRequest::Http1Required);
+            return;
+        }
         let Some(stream) = fields::send_request(connection, request, edits, client.scheme(), end_stream)
         else {
             self.send_error = Some(if connection.is_draining() {
@@ -122,6 +126,12 @@ impl UpstreamStream {
             self.permit.record_response();
         }
         Poll::Ready(result.map_err(io::Error::other))
+    }
+
+    /// Ready when the stream is reset or its connection fails.
+    pub(crate) fn poll_failed(&self, context: &mut Context<'_>) -> Poll<()> {
+        let Some((session, stream)) = self.session_and_stream_if_sent() else { return Poll::Ready(()) };
+        session.borrow_mut().poll_error(stream, context).map(drop)
     }
 
     /// Returns `true` if nothing more will arrive on the stream.

@@ -6,7 +6,7 @@ use std::io;
 use http::StatusCode;
 use http2::{Connection, DecodedHead, HeaderField, HeaderWriter, PseudoHeaders, StreamId};
 use sidecar_http_types::message::{
-    BadRequest, BadResponse, RequestEdits, RequestHead, RequestPseudoHeaders, ResponseHead, Trailers,
+    BadRequest, BadResponse, Method, RequestEdits, RequestHead, RequestPseudoHeaders, ResponseHead, Trailers,
 };
 
 /// Fills `head` from a client's HTTP/2 headers. `end_stream` means that there is no body.
@@ -22,6 +22,9 @@ pub(super) fn decode_request(
         RequestPseudoHeaders { method: headers.method(), path, authority, end_stream },
         headers.fields(),
     );
+    if head.method == Method::Connect && !headers.protocol().is_empty() {
+        head.set_extended_connect(headers.scheme(), headers.protocol());
+    }
     if headers.is_too_large() { Err(BadRequest::HeadTooLarge) } else { result }
 }
 
@@ -37,7 +40,7 @@ pub(super) fn send_request(
     let path = edits.path.unwrap_or_else(|| head.path());
     // The URL has a query but no path.
     let rooted_path = if path.starts_with(b"/") || path == b"*" { None } else { Some([b"/", path].concat()) };
-    let target = PseudoHeaders {
+    let mut target = PseudoHeaders {
         method: head.method(),
         scheme,
         authority: head.upstream_authority(&edits),
@@ -45,6 +48,12 @@ pub(super) fn send_request(
         protocol: b"",
         never_indexed: false,
     };
+    if head.method == Method::Connect {
+        target = match head.extended_connect() {
+            Some([scheme, protocol]) => PseudoHeaders { scheme, protocol, ..target },
+            None => PseudoHeaders { scheme: b"", path: b"", ..target },
+        };
+    }
     let fields = |fields: &mut HeaderWriter<'_>| {
         head.for_each_http2_field(edits, |field| fields.add(field));
     };
