@@ -79,10 +79,10 @@ pub(super) fn describe_node_port(view: &CallerView<'_>, node_port: u16) -> Looku
     address.map_or(LookupAnswer::Unknown, LookupAnswer::ServiceAddress)
 }
 
-/// Returns `true` if the Service's other addresses are equivalent to its cluster IP. `internalTrafficPolicy`
-/// applies only to the latter.
+/// Returns `true` if the Service's other addresses can be described by its cluster IP. The sidecar ignores
+/// `internalTrafficPolicy` for them.
 fn handles_external_addresses(view: &CallerView<'_>, key: &ObjectKey, service: &ServiceInfo) -> bool {
-    view.is_disclosed(key) && !service.cluster_ips.is_empty() && !service.has_local_traffic_policy
+    view.is_disclosed(key) && !service.cluster_ips.is_empty()
 }
 
 fn describe_service(view: &CallerView<'_>, key: &ObjectKey, service: &ServiceInfo) -> LookupAnswer {

@@ -162,7 +162,10 @@ async fn external_addresses_lead_to_the_service_but_never_replace_others() {
     let node = json!({"metadata": {"name": "a"}, "status": {"addresses": [{"type": "InternalIP", "address": "10.1.0.1"}]}});
     replica.index.apply_node_addresses(Event::Apply(from_value(node).unwrap()));
     let patch = json!({
-        "spec": {"externalIPs": ["10.2.0.1", "10.0.0.1", "10.96.0.1", "10.1.0.1"], "ports": [{"port": 80, "nodePort": 30080}]},
+        "spec": {
+            "externalIPs": ["10.2.0.1", "10.0.0.1", "10.96.0.1", "10.1.0.1"], "ports": [{"port": 80, "nodePort": 30080}],
+            "internalTrafficPolicy": "Local",
+        },
         "status": {"loadBalancer": {"ingress": [{"ip": "10.2.0.2"}, {"ip": "10.2.0.3", "ipMode": "Proxy"}]}},
     });
     replica.set_service("shop/web", "10.96.0.2", patch);

@@ -25,6 +25,8 @@ pub struct ServicePort {
     /// `NAMESPACE/NAME`.
     pub(super) service: Arc<str>,
     pub(super) port: u16,
+    /// Whether the call avoids `internalTrafficPolicy: Local`, which applies only to the cluster IP.
+    pub(super) uses_all_nodes: bool,
 }
 
 impl Directory {
@@ -48,7 +50,8 @@ impl Directory {
     }
 
     fn add_destination(&mut self, address: SocketAddr, service: &Arc<str>, port: &MeshPort) {
-        let destination = ServicePort { service: Arc::clone(service), port: port.port };
+        let destination =
+            ServicePort { service: Arc::clone(service), port: port.port, uses_all_nodes: false };
         self.destinations.insert(address, (destination, port.protocol));
     }
 

@@ -123,7 +123,8 @@ impl fmt::Display for ListenerKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Http(target) | Self::Tcp(target) => {
-                MeshListenerName::Outbound(&format!("{}:{}", target.service, target.port)).fmt(f)
+                let scope = if target.uses_all_nodes { " on all nodes" } else { "" };
+                MeshListenerName::Outbound(&format!("{}:{}{scope}", target.service, target.port)).fmt(f)
             }
             Self::Inbound(address) => {
                 let family = if address.is_ipv6() { " by IPv6" } else { "" };

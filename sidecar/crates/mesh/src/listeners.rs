@@ -84,13 +84,23 @@ fn find_port(
     target: &ServicePort,
     subscription: &mut Option<Subscription>,
 ) -> Option<MeshPort> {
-    if let Some(port) = state.directory().port(&target.service, target.port) {
-        return Some(port.clone());
+    let mut port = match state.directory().port(&target.service, target.port) {
+        Some(port) => port.clone(),
+        None => match subscription
+            .insert(state.lookups.subscribe_to_service(&target.service)?)
+            .borrow()
+            .answer()?
+        {
+            LookupAnswer::Service(record) => record.service.port(target.port)?.clone(),
+            _ => return None,
+        },
+    };
+    if target.uses_all_nodes {
+        let sources =
+            port.backends.iter_mut().chain(port.sites.iter_mut().flat_map(|site| &mut site.backends));
+        sources.filter_map(WeightedSource::service_mut).for_each(|backend| backend.node_local = false);
     }
-    match subscription.insert(state.lookups.subscribe_to_service(&target.service)?).borrow().answer()? {
-        LookupAnswer::Service(record) => record.service.port(target.port).cloned(),
-        _ => None,
-    }
+    Some(port)
 }
 
 fn with_http_defaults(mut config: HttpListener) -> ValidatedListener {

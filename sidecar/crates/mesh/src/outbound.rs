@@ -4,7 +4,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use crds::{
-    config::MeshProtocol,
+    config::{BackendSource, MeshProtocol},
     mesh::lookup::{LookupAnswer, LookupKey},
     names::MESH_REDIRECT_PORT,
 };
@@ -67,7 +67,8 @@ async fn resolve(state: &MeshState, mut address: SocketAddr) -> Destination {
     if let Some((target, protocol)) = state.directory().find_service(address).cloned() {
         return Destination::Service(target, protocol);
     }
-    let lookup = state.lookups.get_address(address.ip()).await;
+    let called_ip = address.ip();
+    let lookup = state.lookups.get_address(called_ip).await;
     let mut service = lookup.clone();
     if lookup.answer() == Some(&LookupAnswer::Node)
         && let Some(LookupAnswer::ServiceAddress(behind)) =
@@ -79,7 +80,12 @@ async fn resolve(state: &MeshState, mut address: SocketAddr) -> Destination {
     if let Some(LookupAnswer::Service(record)) = service.answer()
         && let Some(port) = record.service.port(address.port())
     {
-        let target = ServicePort { service: record.service.qualified_name().into(), port: port.port };
+        let service = record.service.qualified_name().into();
+        let uses_all_nodes = !record.service.cluster_ips.contains(&called_ip)
+            && port.backends.iter().any(
+                |backend| matches!(&backend.source, BackendSource::Service(service) if service.node_local),
+            );
+        let target = ServicePort { service, port: port.port, uses_all_nodes };
         return Destination::Service(target, port.protocol);
     }
     Destination::Address(lookup)

@@ -126,6 +126,27 @@ fn tunnels_by_any_address_to_announced_account() {
 }
 
 #[test]
+fn local_traffic_policy_applies_only_to_cluster_ip() {
+    let Some(Fixture { network, operator, .. }) = &Fixture::start() else { return };
+    announce_service(operator);
+    let backend = json!({"service": {"namespace": "pay", "name": "db", "nodeLocal": true}});
+    let ports = json!([{"port": 5432, "backends": [backend]}]);
+    let service = json!({"namespace": "pay", "name": "db", "clusterIPs": ["10.96.0.9"], "ports": ports});
+    for ip in ["10.96.0.9", "10.2.0.1"] {
+        operator.answer(json!({"address": ip}), json!({"service": {"service": service}}));
+    }
+    operator.answer(json!({"address": "10.0.0.1"}), json!("node"));
+    operator.answer(json!({"nodePort": 30000}), json!({"serviceAddress": "10.96.0.9:5432"}));
+    let (client, _sidecar) =
+        network.add_meshed_pod(4, "shop/web", &client_config(), &[("NODE_NAME", "other")]);
+    for (address, expected) in
+        [("10.0.0.1:30000", Served), ("10.96.0.9:5432", Reset), ("10.2.0.1:5432", Served)]
+    {
+        assert_eq!(call(&client, address), expected, "{address}");
+    }
+}
+
+#[test]
 fn tunnel_takes_port_that_firewall_allows() {
     let Some(Fixture { client, server, .. }) = &Fixture::start() else { return };
     for port in [80, 15472, 80] {
