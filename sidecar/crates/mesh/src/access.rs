@@ -1,7 +1,7 @@
 //! Enforces the mode and the access rules of each update on its way to the control loop, which may reject the
 //! update or still be waiting on an earlier one.
 
-use std::{collections::VecDeque, net::SocketAddr, sync::Arc};
+use std::{collections::VecDeque, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use sidecar_core::{
     config::{
@@ -10,12 +10,15 @@ use sidecar_core::{
     },
     state::StateDir,
 };
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::sleep};
 
 use super::MeshState;
 
 /// While the control loop is this far behind, an update replaces the earlier ones of its kind and source.
 const MAX_PENDING_UPDATES: usize = 4;
+/// How long the operator may take to write a policy's change, even if it has to elect a leader first. After that, a
+/// Permissive configuration means that a combined policy has left Strict mode again.
+const CONFIG_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct AccessUpdater {
     mesh: Arc<MeshState>,
@@ -44,10 +47,13 @@ impl AccessUpdater {
         control: mpsc::Sender<ConfigUpdate>,
     ) {
         let mut pending = VecDeque::new();
+        let mut write_timeout = pin!(sleep(CONFIG_WRITE_TIMEOUT));
+        let mut may_be_unwritten = self.mesh.options.strict_generation.is_some();
         loop {
             tokio::select! {
                 Some(update) = sources.recv() => {
-                    self.apply(&update);
+                    self.observe_update(&update);
+                    self.enforce(may_be_unwritten);
                     if pending.len() >= MAX_PENDING_UPDATES {
                         pending.retain(|earlier| source_and_kind(earlier) != source_and_kind(&update));
                     }
@@ -58,18 +64,29 @@ impl AccessUpdater {
                         permit.send(update);
                     }
                 }
+                () = &mut write_timeout, if may_be_unwritten => {
+                    may_be_unwritten = false;
+                    self.enforce(may_be_unwritten);
+                }
                 else => return,
             }
         }
     }
 
-    fn apply(&mut self, update: &ConfigUpdate) {
+    fn observe_update(&mut self, update: &ConfigUpdate) {
         match update {
             ConfigUpdate::Found { origin, document } => self.observe(*origin, &document.bytes),
             ConfigUpdate::Missing { origin: ConfigOrigin::Api, .. } => self.tracker.observe_api_failure(),
             ConfigUpdate::Missing { .. } => {}
         }
-        let Some(access) = self.tracker.enforced_access(self.mesh.options.strict_generation) else { return };
+    }
+
+    fn enforce(&mut self, may_be_unwritten: bool) {
+        let Some(access) =
+            self.tracker.enforced_access(self.mesh.options.strict_generation, may_be_unwritten)
+        else {
+            return;
+        };
         // Save first, so that a crash cannot undo a revocation that has taken effect.
         if let Ok(bytes) = serde_json::to_vec(&self.tracker) {
             self.state_dir.save_mesh_access(&bytes);

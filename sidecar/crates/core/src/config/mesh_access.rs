@@ -67,19 +67,24 @@ impl AccessTracker {
     }
 
     /// Returns the rules to enforce. A pod that was admitted in Strict mode, at `strict_generation` of its policy,
-    /// stays Strict for as long as its configuration may be older than that.
-    pub fn enforced_access(&mut self, strict_generation: Option<i64>) -> Option<MeshAccess> {
+    /// stays Strict for as long as its configuration may be older than that. `may_be_unwritten` tells that the
+    /// operator may not have written the configuration with which it admitted the pod.
+    pub fn enforced_access(
+        &mut self,
+        strict_generation: Option<i64>,
+        may_be_unwritten: bool,
+    ) -> Option<MeshAccess> {
         let current = self.current.as_ref()?;
         let mut access = current.access.clone().unwrap_or_default();
         let generation = current.policy.as_ref().map(|policy| policy.generation);
         // A combined policy can change the mode without changing the generation.
-        let is_confirmed = access.mode == MeshMode::Strict || self.is_api_connected;
+        let is_confirmed = access.mode == MeshMode::Strict || self.is_api_connected && !may_be_unwritten;
         self.has_caught_up |=
             generation > strict_generation || generation == strict_generation && is_confirmed;
         if strict_generation.is_some() && !self.has_caught_up && access.mode != MeshMode::Strict {
             tracing::warn!(
                 "enforcing Strict mode, because the configuration may be older than the pod: if the policy is \
-                 Permissive, recreate the pod"
+                 Permissive and this lasts, recreate the pod"
             );
             access.mode = MeshMode::Strict;
         }
@@ -151,6 +156,15 @@ mod tests {
     use super::{ConfigOrigin::*, MeshMode::*, *};
 
     #[test]
+    fn new_pod_waits_for_strict_mode_of_combined_policy() {
+        let text = b"policy: {namespace: a, name: b, generation: 3}\nmesh: {mode: Permissive}";
+        let mut tracker = AccessTracker::default();
+        tracker.observe(Api, AccessVersion::read(text, ([127, 0, 0, 1], 15470).into()).unwrap());
+        assert_eq!(tracker.enforced_access(Some(3), true).unwrap().mode, Strict);
+        assert_eq!(tracker.enforced_access(Some(3), false).unwrap().mode, Permissive);
+    }
+
+    #[test]
     fn older_configuration_never_opens_strict_pod() {
         for (history, expected) in [
             (&[(File, 2, Permissive), (Api, 2, Permissive)][..], Strict),
@@ -171,7 +185,7 @@ mod tests {
                 );
                 let version = AccessVersion::read(text.as_bytes(), ([127, 0, 0, 1], 15470).into());
                 tracker.observe(*origin, version.unwrap());
-                enforced = tracker.enforced_access(Some(3));
+                enforced = tracker.enforced_access(Some(3), false);
             }
             assert_eq!(enforced.unwrap().mode, expected, "{history:?}");
         }
