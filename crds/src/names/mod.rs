@@ -114,6 +114,8 @@ pub mod annotations {
     pub const APP_LISTEN_ADDRESS: &str = "sidecar.io/listens-on";
     /// On a Namespace: comma-separated namespaces whose policies may use its Services, or `*`.
     pub const EXPORT_TO: &str = "sidecar.io/export-to";
+    /// On a policy: the sidecar images that are as new as the operator, separated by commas.
+    pub const CURRENT_IMAGES: &str = "sidecar.io/current-images";
 
     /// On an object generated for several policies that share one sidecar: the policy names, joined by `+`.
     pub const POLICIES: &str = "sidecar.io/policies";

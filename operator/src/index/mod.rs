@@ -15,7 +15,6 @@ mod lenient;
 mod mesh;
 mod networks;
 mod objects;
-mod older_images;
 mod owned;
 mod pods_by_policy;
 mod policies;

@@ -18,6 +18,7 @@ use kube::ResourceExt;
 use super::{cache::ObjectKey, lenient::MaybeParsed};
 use crate::inject::{
     kv_group,
+    mesh::images,
     select::{self, CombinedPolicySources},
 };
 
@@ -199,11 +200,14 @@ impl ClusterPolicyInfo {
         self.defaults.is_some() && self.policy().map_or(!self.has_sidecar_features, is_empty)
     }
 
-    /// Returns `true` if both have the same UID, generation and rollout status. Other status fields are
-    /// ignored.
+    /// Returns `true` if both have the same UID, generation, declared images and rollout status. Other status
+    /// fields are ignored.
     pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
+        let declared = |info: &Self| images::declaration(info.policy()?).map(str::to_owned);
         let rollout = |info: &Self| info.policy()?.status.as_ref()?.rollout.clone();
-        (&self.uid, self.generation) == (&other.uid, other.generation) && rollout(self) == rollout(other)
+        (&self.uid, self.generation) == (&other.uid, other.generation)
+            && rollout(self) == rollout(other)
+            && declared(self) == declared(other)
     }
 
     pub(crate) fn selects_namespace(&self, labels: &BTreeMap<String, String>) -> bool {

@@ -46,10 +46,6 @@ impl ServiceInfoSource for Index {
         self.services.entries_in(namespace)
     }
 
-    fn needs_older_capture(&self, namespace: &str, image: &str) -> bool {
-        self.older_images.contains(namespace, image)
-    }
-
     fn networks(&self) -> Arc<ClusterNetworks> {
         self.cluster_networks()
     }
@@ -59,30 +55,5 @@ impl ServiceInfoSource for Index {
     fn allows_net_admin(&self, namespace: &str) -> bool {
         let cached = self.namespaces.get(&ObjectKey::new("", namespace));
         cached.is_some_and(|namespace| allows_net_admin(&namespace.labels))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use k8s_openapi::api::core::v1::Pod;
-    use kube::runtime::watcher::Event;
-
-    use super::*;
-    use crate::index::testing;
-
-    #[test]
-    fn older_image_is_remembered_for_its_namespace() {
-        let index = Index::default();
-        for (capture, expected) in [("Transparent", false), ("HostsFile", false), ("Filtered", true)] {
-            let mut pod = testing::meshed_pod_json("shop", "web", "10.0.0.1");
-            let sidecar = &mut pod["spec"]["initContainers"][1];
-            sidecar["image"] = "own:1".into();
-            sidecar["env"][0]["value"] = capture.into();
-            let pod: Pod = serde_json::from_value(pod).unwrap();
-            index.apply_pod_addresses(Event::Apply(pod.clone()));
-            index.apply_pod_addresses(Event::Delete(pod));
-            assert_eq!(index.needs_older_capture("shop", "own:1"), expected, "{capture}");
-        }
-        assert!(!index.needs_older_capture("pay", "own:1") && !index.needs_older_capture("shop", "own:2"));
     }
 }

@@ -18,7 +18,6 @@ use super::{
     effective::EffectivePolicyCache,
     intern::MetadataInterner,
     objects::{CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo},
-    older_images::OlderImages,
     owned::{self, OwnedKind},
     pods_by_policy::PodsByNamespace,
     policy_info::{ClusterPolicyInfo, PolicyInfo},
@@ -48,7 +47,6 @@ pub struct Index {
     pub(crate) interner: MetadataInterner,
     pub(crate) nodes: WatchCache<NodeInfo>,
     pub(super) networks: NetworkSources,
-    pub(super) older_images: OlderImages,
     pub(crate) cpu_quotas: WatchCache<CpuQuotaInfo>,
     pub(crate) limit_ranges: WatchCache<LimitRangeInfo>,
     /// Gateway API HTTPRoutes. Empty if the Gateway API CRDs are not installed.
@@ -102,7 +100,6 @@ impl Default for Index {
             interner: MetadataInterner::default(),
             nodes: WatchCache::default(),
             networks: NetworkSources::default(),
-            older_images: OlderImages::default(),
             cpu_quotas: WatchCache::default(),
             limit_ranges: WatchCache::default(),
             http_routes: WatchCache::default(),

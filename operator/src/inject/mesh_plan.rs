@@ -7,7 +7,7 @@ use crds::{
         ACCOUNT_ENV_VAR, MESH_ENV_VAR, MeshCapture, POD_UID_ENV_VAR, PORT_NAMES_ENV_VAR,
         SERVED_PORTS_ENV_VAR, STRICT_GENERATION_ENV_VAR, ServedPort,
     },
-    names::{MESH_REDIRECT_PORT, MESH_TUNNEL_PORT},
+    names::{MESH_REDIRECT_PORT, MESH_TUNNEL_PORT, annotations::CURRENT_IMAGES},
     policy::{SidecarPolicy, SidecarPolicySpec},
 };
 use kube::ResourceExt;
@@ -114,7 +114,9 @@ impl MeshPlan {
     /// Returns the admission warning if the pod gets less than its policy requests.
     pub(super) fn warning(&self) -> Option<String> {
         if matches!(self.record.capture, Some(MeshCapture::Redirect | MeshCapture::Filtered)) {
-            return Some("the sidecar image is too old to mesh calls to pod IPs or keep callers' addresses: use a newer tag".to_owned());
+            return Some(format!(
+                "callers' IPs are lost, as the image may be too old: unpin it, or list it in policy annotation {CURRENT_IMAGES}"
+            ));
         }
         let why = self.record.why.as_ref()?;
         Some(match self.record.capture {

@@ -361,7 +361,7 @@ fn inject_opted_in_pod(
     let profile = PodProfile::from_pod(pod, platform);
     let image = rollout::image_for_pod(&policy, settings, uid);
     let mut template = SidecarTemplate::new(&policy, &annotations, &profile, platform, image, settings)?;
-    if image != settings.sidecar_image && request.services.needs_older_capture(namespace, image) {
+    if !mesh::images::is_current(image, &policy, settings) {
         template = template.with_older_capture(&policy);
     }
     validate::check_template_bounds(&policy, &template, settings)?;

@@ -215,11 +215,6 @@ pub trait ServiceInfoSource: Sync {
     /// Returns all Services in a namespace, with their names.
     fn list_in_namespace(&self, namespace: &str) -> Vec<(String, Arc<ServiceInfo>)>;
 
-    /// Returns `true` if the namespace's pods show that this sidecar image predates transparent capture.
-    fn needs_older_capture(&self, _namespace: &str, _image: &str) -> bool {
-        false
-    }
-
     /// Returns the networks that a meshed pod redirects to its sidecar.
     fn networks(&self) -> Arc<ClusterNetworks> {
         Arc::default()

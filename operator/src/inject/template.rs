@@ -104,7 +104,7 @@ pub fn template_hash_for_policy(
 ///
 /// Besides the hash for new pods, these include the hashes of equivalent older templates: without the
 /// `postStart` hook, without the identity token if the policy needs no identity, and with the default image's
-/// former name. Any image but the default one may also have an older capture.
+/// former name. An image of unknown age may also have an older capture.
 pub(crate) fn acceptable_template_hashes(
     policy: &SidecarPolicy,
     annotations: &BTreeMap<String, String>,
@@ -120,7 +120,9 @@ pub(crate) fn acceptable_template_hashes(
     for image in images {
         let template = SidecarTemplate::new(policy, annotations, &profile, platform, image, settings)?;
         hashes.push(template.hash()?);
-        if image != settings.sidecar_image && template.mesh_capture == Some(MeshCapture::Transparent) {
+        if !mesh::images::is_current(image, policy, settings)
+            && template.mesh_capture == Some(MeshCapture::Transparent)
+        {
             hashes.push(template.clone().with_older_capture(policy).hash()?);
         }
         let template = template.without_post_start_hook();
@@ -319,7 +321,7 @@ impl SidecarTemplate {
         self
     }
 
-    /// Adapts the template to an image that predates transparent capture.
+    /// Adapts the template to an image that may predate transparent capture.
     pub(super) fn with_older_capture(mut self, policy: &SidecarPolicy) -> Self {
         if self.mesh_capture == Some(MeshCapture::Transparent) {
             self.mesh_capture = mesh::older_capture(&policy.spec);

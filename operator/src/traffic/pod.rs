@@ -132,7 +132,7 @@ impl SurveyedPod {
         self.mesh.capture.is_some_and(|capture| capture != MeshCapture::Transparent)
     }
 
-    /// Returns `true` if an older operator set up the pod's redirection.
+    /// Returns `true` if the pod has the outbound-only redirection for older sidecars.
     pub(crate) fn has_old_capture(&self) -> bool {
         matches!(self.mesh.capture, Some(MeshCapture::Redirect | MeshCapture::Filtered))
     }

@@ -80,10 +80,6 @@ impl ServiceInfoSource for MissTrackingServices<'_> {
         self.cache.endpoint_ports(owner, name)
     }
 
-    fn needs_older_capture(&self, namespace: &str, image: &str) -> bool {
-        self.cache.needs_older_capture(namespace, image)
-    }
-
     fn networks(&self) -> Arc<ClusterNetworks> {
         self.cache.networks()
     }

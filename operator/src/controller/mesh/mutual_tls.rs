@@ -193,6 +193,7 @@ fn permissive_condition(pods: &[MeshPod], unmeshed_services: Option<String>) -> 
         describe_outside_pods(pods),
         describe_plaintext(pods),
         describe_sampling(pods),
+        describe_older_captures(pods),
     ];
     let sentences =
         [Some(PERMISSIVE_MESSAGE.to_owned())].into_iter().chain(details).chain([describe_bypasses(pods)]);
@@ -294,7 +295,12 @@ fn strict_condition(
         let sentences: Vec<&str> = findings.iter().map(|(_, _, text)| text.as_str()).collect();
         return ConditionUpdate::new(*status, reason, sentences.join(". "));
     }
-    let sentences = [Some(describe_strict_mesh(pods)), describe_rejections(pods), describe_sampling(pods)];
+    let sentences = [
+        Some(describe_strict_mesh(pods)),
+        describe_rejections(pods),
+        describe_sampling(pods),
+        describe_older_captures(pods),
+    ];
     ConditionUpdate::new(True, "Strict", sentences.into_iter().flatten().collect::<Vec<_>>().join(". "))
 }
 
@@ -391,8 +397,8 @@ fn describe_outside_pods(pods: &[MeshPod]) -> Option<String> {
 fn describe_untunneled_listeners(pods: &[MeshPod]) -> Option<String> {
     let (_, pod) = find_pods(pods, |pod| pod.has_filter() && !pod.direct_listeners.is_empty())?;
     Some(format!(
-        "older sidecars do not tunnel to the dns and addresses backends of listener {}: restart them, for example \
-         pod {}",
+        "older sidecars do not tunnel to the dns and addresses backends of listener {}: {OLDER_CAPTURE_REMEDY}, \
+         for example pod {}",
         pod.direct_listeners.join(", "),
         pod.info.name
     ))
@@ -402,8 +408,22 @@ fn describe_leftover_filters(pods: &[MeshPod]) -> Option<String> {
     let (count, pod) =
         find_pods(pods, |pod| pod.has_filter() && pod.effective.spec.access.mode == MeshMode::Permissive)?;
     Some(format!(
-        "{} plaintext with the filter of an older operator: restart them, for example pod {}",
+        "{} plaintext with the filter for older sidecars: restart them, for example pod {}",
         pluralize(count, "pod still refuses", "pods still refuse"),
+        pod.info.name
+    ))
+}
+
+const OLDER_CAPTURE_REMEDY: &str = "remove any injection.image or, if it is as new as the operator, list it in the \
+    policy's annotation sidecar.io/current-images, and then restart them";
+
+fn describe_older_captures(pods: &[MeshPod]) -> Option<String> {
+    let (count, pod) =
+        find_pods(pods, |pod| pod.has_filter() || pod.mesh.capture == Some(MeshCapture::Redirect))?;
+    Some(format!(
+        "{} the capture for older sidecars, which loses callers' addresses and needs port 15472: \
+         {OLDER_CAPTURE_REMEDY}, for example pod {}",
+        pluralize(count, "pod has", "pods have"),
         pod.info.name
     ))
 }

@@ -525,6 +525,7 @@ fn mutual_tls_names_each_exception() {
             "Skipped ports: 25",
         ),
         (STRICT, r#"{"capture":"Transparent","exempt":["app"]}"#, False, "SidecarBypassed", "app in pod web"),
+        (STRICT, FILTERED, True, "Strict", "sidecar.io/current-images"),
         (&with_listener, FILTERED, Unknown, "ListenerNotMeshed", "listener db"),
         (&with_listener, TRANSPARENT, True, "Strict", "a meshed pod: db"),
         ("{capture: Redirect, mesh: {}}", FILTERED, False, "Permissive", "1 pod still refuses plaintext"),

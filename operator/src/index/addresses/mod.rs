@@ -114,10 +114,7 @@ impl Index {
 
     pub(crate) fn apply_pod_addresses(&self, event: Event<Pod>) {
         let is_listed = matches!(event, Event::InitDone);
-        let changes = self.addresses.pods.apply_event(event, |pod| {
-            self.older_images.observe(&pod);
-            MeshedPod::parse(pod)
-        });
+        let changes = self.addresses.pods.apply_event(event, MeshedPod::parse);
         self.update_book(|book| {
             book.has_listed_pods |= is_listed;
             book.apply_pods(&changes)

@@ -1,5 +1,6 @@
 //! The Services of a mesh, a pod's record of its part in it, and the [`probes`] that its sidecar runs.
 
+pub(crate) mod images;
 pub(super) mod members;
 mod merge;
 pub(super) mod probes;
@@ -105,7 +106,7 @@ pub(crate) fn desired_capture(spec: &SidecarPolicySpec) -> Option<MeshCapture> {
     })
 }
 
-/// Returns the capture that replaces `Transparent` for a sidecar image that does not support it.
+/// Returns the capture that replaces `Transparent` for a sidecar image that may not support it.
 pub(super) fn older_capture(spec: &SidecarPolicySpec) -> Option<MeshCapture> {
     let capture = if requires_redirect(spec) { MeshCapture::Filtered } else { MeshCapture::Redirect };
     desired_capture(spec)?.redirects().then_some(capture)

@@ -45,10 +45,6 @@ impl ServiceInfoSource for Cluster {
         listed.map(|((_, name), service)| (name.clone(), Arc::clone(service))).collect()
     }
 
-    fn needs_older_capture(&self, _: &str, image: &str) -> bool {
-        image == "old:1"
-    }
-
     fn networks(&self) -> Arc<ClusterNetworks> {
         Arc::clone(&self.networks)
     }
@@ -303,6 +299,30 @@ fn older_image_keeps_older_capture() {
     cluster.settings.sidecar_image = "old:1".to_owned();
     assert!(cluster.is_outdated(&filtered));
     assert_eq!(env(&cluster.admit(&filtered).0, "SIDECAR_MESH"), Some("Transparent"));
+}
+
+#[test]
+fn only_image_known_to_be_current_gets_transparent_capture() {
+    for (own, image, declared, expected) in [
+        ("sidecar:2", "mirror:5000/sidecar:2", "", "Transparent"),
+        ("sidecar:2@sha256:aa", "mirror/sidecar@sha256:aa", "", "Transparent"),
+        ("sidecar:2", "own:7", "own:6, own:7", "Transparent"),
+        ("sidecar:2", "own:7", "own:*", "Transparent"),
+        ("sidecar:2", "own:70", "own:7", "Redirect"),
+        ("sidecar:2", "sidecar:2@sha256:bb", "", "Redirect"),
+        ("sidecar:0.1.0", "mirror/sidecar:0.1.0", "", "Redirect"),
+        ("a:5000/sidecar", "b:5000/sidecar", "", "Redirect"),
+    ] {
+        let mut cluster = Cluster::new(json!({"capture": "Redirect", "mesh": {}}));
+        cluster.settings.sidecar_image = own.to_owned();
+        cluster.policies.push(policy("pin", json!({"combine": true, "injection": {"image": image}})));
+        let (earlier, _) = cluster.admit(&web_pod());
+        Arc::make_mut(&mut cluster.policies[1]).metadata.annotations =
+            Some([("sidecar.io/current-images".to_owned(), declared.to_owned())].into());
+        let (pod, _) = cluster.admit(&web_pod());
+        assert_eq!(env(&pod, "SIDECAR_MESH"), Some(expected), "{image}");
+        assert!(declared.is_empty() || env(&earlier, "SIDECAR_MESH") == Some("Redirect"), "{image}");
+    }
 }
 
 #[test]

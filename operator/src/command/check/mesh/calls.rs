@@ -140,7 +140,7 @@ fn summarize(mut findings: Vec<Finding>, pods: &[&SurveyedPod]) -> Vec<Finding> 
         (missing > 0).then(|| format!("the traffic of {missing} of {} meshed pods is unknown: see `kubectl sidecar status`", strict.count())),
         sampled.map(|names| format!(
             "plaintext is only sampled in {names}, so short or rejected connections can be missing: recreate \
-             the pods with capture: Redirect to count every call"
+             the pods with capture: Redirect and a current image to count every call"
         )),
     ];
     findings.extend(notes.into_iter().flatten().map(|text| Finding::new(Severity::Note, text)));

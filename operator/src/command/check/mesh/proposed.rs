@@ -334,7 +334,7 @@ fn assume_recreated(pod: &mut SurveyedPod, policies: &[Arc<SidecarPolicy>]) {
     pod.policy = Some(policy);
 }
 
-/// Reports the pods of older operators whose filter does not match the proposed `mode` and `open`.
+/// Reports the pods with an older capture whose filter does not match the proposed `mode` and `open`.
 fn check_old_filters(pods: &[&SurveyedPod]) -> Option<Finding> {
     let outdated = pods.iter().filter(|pod| {
         let open = pod.access().map(|access| access.open_ports(pod.namespace(), pod.account_name()));
@@ -342,7 +342,8 @@ fn check_old_filters(pods: &[&SurveyedPod]) -> Option<Finding> {
         pod.has_old_capture() && filter != open.as_ref().filter(|_| pod.is_strict())
     });
     let text = format!(
-        "an older operator injected {}, so mesh.mode and mesh.open apply to plaintext callers only after a restart",
+        "the pods of {} have the capture for older sidecars, so mesh.mode and mesh.open apply to plaintext callers \
+         only after a restart",
         format_names(outdated.map(|pod| &pod.workload.name))?
     );
     Some(Finding::new(Severity::Note, text))
