@@ -41,7 +41,7 @@ const FEATURE_SETTINGS: [(&str, &[&str]); 22] = [
     ("spec.http.authentication", &["apiKeys", "basic", "external", "jwt", "oidc"]),
     ("spec.http.authentication.oidc", &["bearerTokens", "oauth2Proxy"]),
     ("spec.http.authentication.oidc.oauth2Proxy", &["allowedEmails", "signInPage"]),
-    ("spec.http.cache", &["local"]),
+    ("spec.http.cache", &["fill", "local"]),
     ("spec.http.health", &["grpc", "path"]),
     ("spec.http.routes", &["retry", "sessionPersistence", "splitBy"]),
     ("spec.http.sites", &["awsSigv4"]),

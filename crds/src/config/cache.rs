@@ -5,7 +5,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::CacheSettings;
+use super::{AwsKeyFiles, CacheFill, CacheSettings};
 
 /// Caches responses from a listener's backends on local disk, in a bucket, or both.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -13,6 +13,10 @@ use super::CacheSettings;
 pub struct Cache {
     #[serde(flatten)]
     pub settings: CacheSettings,
+
+    /// Fetches only the missing parts of a signed range, with a key of the sidecar's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fill: Option<CacheFill<AwsKeyFiles>>,
 
     /// Prefix for all object names, so that multiple caches can share a bucket or directory.
     #[serde(default = "default_name")]
@@ -52,6 +56,7 @@ impl Cache {
     pub fn new(settings: CacheSettings, seal_key_file: String) -> Self {
         Self {
             settings,
+            fill: None,
             name: default_name(),
             access_key_file: None,
             secret_key_file: None,

@@ -1,9 +1,27 @@
-//! Downgrades the mesh's access rules that need configuration version 6.
+//! Downgrades the mesh's access rules and the cache settings that need configuration version 6.
 
-use super::{MeshAccess, MeshAllowRule, MeshDefault, MeshRulePort};
+use super::{MeshAccess, MeshAllowRule, MeshDefault, MeshRulePort, SidecarConfig};
 use crate::units::CallerPattern;
 
 pub(super) const VERSION: u32 = 6;
+
+/// Returns `true` if the configuration has any setting that [`downgrade`] changes.
+pub(super) fn is_required(config: &SidecarConfig) -> bool {
+    let mut caches = config.http.iter().flat_map(|listener| &listener.cache);
+    caches.any(|cache| cache.fill.is_some())
+        || config.mesh.as_ref().is_some_and(|mesh| mesh.access.needs_version_6())
+}
+
+pub(super) fn downgrade(config: &mut SidecarConfig) {
+    if let Some(mesh) = &mut config.mesh {
+        let namespace = config.policy.as_ref().map_or("", |policy| policy.namespace.as_str());
+        mesh.access = mesh.access.for_version_5(namespace);
+    }
+    // This costs only cache hits.
+    for cache in config.http.iter_mut().flat_map(|listener| &mut listener.cache) {
+        cache.fill = None;
+    }
+}
 
 impl MeshAccess {
     /// Returns `true` if sidecars before configuration version 6 would reject or misread the rules.

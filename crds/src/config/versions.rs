@@ -66,12 +66,10 @@ pub(super) fn required_version(config: &SidecarConfig) -> u32 {
     let re2 = config.http.iter().any(needs_full_re2).then_some(FULL_RE2_MIN_CONFIG_VERSION);
     let disk_cache =
         config.http.iter().any(uses_disk_cache_features).then_some(DISK_CACHE_MIN_CONFIG_VERSION);
-    let mesh = config
-        .mesh
-        .as_ref()
-        .map(|mesh| if mesh.access.needs_version_6() { version6::VERSION } else { MESH_MIN_CONFIG_VERSION });
+    let mesh = config.mesh.as_ref().map(|_| MESH_MIN_CONFIG_VERSION);
     let features = features.chain(disk_cache).chain(mesh);
     let features = features.chain(version5::is_required(config).then_some(version5::VERSION));
+    let features = features.chain(version6::is_required(config).then_some(version6::VERSION));
     http.chain(tcp).chain(features).chain(re2).max().unwrap_or(BASE_CONFIG_VERSION)
 }
 
@@ -84,9 +82,8 @@ pub(super) fn downgrade(original: &SidecarConfig, version: u32) -> SidecarConfig
     if version < MESH_MIN_CONFIG_VERSION {
         config.mesh = None;
     }
-    if let Some(mesh) = config.mesh.as_mut().filter(|_| version < version6::VERSION) {
-        let namespace = original.policy.as_ref().map_or("", |policy| policy.namespace.as_str());
-        mesh.access = mesh.access.for_version_5(namespace);
+    if version < version6::VERSION {
+        version6::downgrade(&mut config);
     }
     if version < version5::VERSION {
         version5::downgrade(&mut config);

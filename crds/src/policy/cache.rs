@@ -5,8 +5,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{SecretKeyReference, SecretReference};
-use crate::settings::CacheSettings;
+use super::{SecretKeyReference, SecretReference, aws::AwsKeysSecret};
+use crate::settings::{CacheFill, CacheSettings};
 
 /// Key of the access key ID in the cache's credentials Secret.
 pub const ACCESS_KEY_FIELD: &str = "accessKey";
@@ -35,6 +35,10 @@ pub const ENCRYPTION_KEY_FIELD: &str = "sealKey";
 pub struct CacheSpec {
     #[serde(flatten)]
     pub settings: CacheSettings,
+
+    /// Fetches only the missing parts of a signed range, with a key of the sidecar's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fill: Option<CacheFill<AwsKeysSecret>>,
 
     /// Secret with the bucket's credentials. `sealKey` encrypts cached responses and must be at least 16
     /// random bytes (`openssl rand -base64 32`); if it is missing, the bucket is not used. `accessKey` and

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::is_default;
+use super::{AWS_NAME_PATTERN, is_default};
 use crate::units::{BucketName, ByteSize, Duration, HttpUrl, PathPrefix};
 
 /// Maximum number of entries in `publicPrefixes`.
@@ -152,6 +152,27 @@ impl Default for LocalCache {
     fn default() -> Self {
         Self { capacity: ByteSize::gibibytes(1), directory: None }
     }
+}
+
+// `K` is the source of the credentials.
+/// Lets the sidecar fetch only the missing parts of a range that the client has signed. A backend first
+/// authorizes the client's own request.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CacheFill<K> {
+    /// The key that signs those requests. It needs only permission to read objects.
+    pub aws_sigv4: FillKeySettings<K>,
+}
+
+/// The region and credentials of a fill key.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct FillKeySettings<K> {
+    /// Signing region of the backends.
+    #[schemars(length(min = 1, max = 64), regex(pattern = AWS_NAME_PATTERN))]
+    pub region: String,
+
+    #[serde(flatten)]
+    pub keys: K,
 }
 
 /// The S3 bucket addressing style.

@@ -48,7 +48,10 @@ pub(crate) use backend::default_weight;
 pub use balance::{
     BackendLimits, BalanceAlgorithm, L4BalanceAlgorithm, OutlierDetection, TrafficDistribution,
 };
-pub use cache::{AddressingStyle, CacheSettings, KmsObjectPolicy, LocalCache, MAX_REVALIDATE_AFTER};
+pub use cache::{
+    AddressingStyle, CacheFill, CacheSettings, FillKeySettings, KmsObjectPolicy, LocalCache,
+    MAX_REVALIDATE_AFTER,
+};
 pub use check_types::{TCP_CHECK_TYPES, UDP_CHECK_TYPES, join_with_or};
 pub use dns::{DnsBackend, DnsGrouping, DnsRecordType};
 pub use expression::AnchoredRegex;

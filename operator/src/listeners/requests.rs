@@ -3,14 +3,14 @@
 use crds::{
     config::{
         ApiKeys, ApiKeysFile, ApiKeysSettings, Authentication, AwsCredentials, AwsKeyFiles, AwsSigv4, Cache,
-        HeadersFile, Jwks, JwksFile, Jwt, LocalCache, Oidc, OidcClientFiles, PasswordsFile, TraceExport,
-        Tracing,
+        CacheFill, FillKeySettings, HeadersFile, Jwks, JwksFile, Jwt, LocalCache, Oidc, OidcClientFiles,
+        PasswordsFile, TraceExport, Tracing,
     },
     names::{aws, policy_label, volumes},
     policy::{
         ACCESS_KEY_FIELD, AuthenticationSpec, AwsCredentialsSpec, AwsSigv4Spec, CLIENT_ID_FIELD,
         CLIENT_SECRET_FIELD, COOKIE_SECRET_FIELD, CacheSpec, ENCRYPTION_KEY_FIELD, JwtSpec, OidcSpec,
-        SECRET_KEY_FIELD, TracingSpec,
+        SECRET_KEY_FIELD, SecretReference, TracingSpec,
     },
 };
 
@@ -98,17 +98,23 @@ pub(super) fn convert_cache<'a>(
         secret_key_file: file(SECRET_KEY_FIELD),
         seal_key_file: file(ENCRYPTION_KEY_FIELD).unwrap_or_default(),
         ca_file: spec.ca_secret.as_ref().map(|secret| secrets.require_ca_file(secret)),
+        fill: spec.fill.as_ref().map(|CacheFill { aws_sigv4: key }| CacheFill {
+            aws_sigv4: FillKeySettings {
+                region: key.region.clone(),
+                keys: convert_aws_keys(key.keys.credentials_secret.as_ref(), secrets),
+            },
+        }),
         inline_keys: None,
     }
 }
 
 pub(super) fn convert_sigv4<'a>(spec: &'a AwsSigv4Spec, secrets: &mut SecretRefs<'a>) -> AwsSigv4 {
-    let secret = spec.keys.credentials_secret.as_ref();
+    spec.with_keys(convert_aws_keys(spec.keys.credentials_secret.as_ref(), secrets))
+}
+
+fn convert_aws_keys<'a>(secret: Option<&'a SecretReference>, secrets: &mut SecretRefs<'a>) -> AwsKeyFiles {
     let mut file = |key| secret.map(|secret| secrets.require_file(&secret.name, key));
-    spec.with_keys(AwsKeyFiles {
-        access_key_file: file(ACCESS_KEY_FIELD),
-        secret_key_file: file(SECRET_KEY_FIELD),
-    })
+    AwsKeyFiles { access_key_file: file(ACCESS_KEY_FIELD), secret_key_file: file(SECRET_KEY_FIELD) }
 }
 
 pub(super) fn convert_aws_credentials<'a>(

@@ -49,16 +49,21 @@ pub fn validate_files(text: &str, config: &RuntimeConfig) -> io::Result<Vec<Prob
     let mut problems = Vec::new();
     for (view, listener) in config.listeners_with_views() {
         let mut listener_problems = Vec::new();
-        let without_cache = match listener {
+        let without_tiers = match listener {
             ValidatedListener::Http(http) => http.cache.as_ref().map(|cache| {
                 ok_or_record(&mut listener_problems, "cache", Cache::validate(cache));
                 ok_or_record(&mut listener_problems, "cache", DiskSettings::resolve(cache, &http.name));
-                // Leave out the cache, since opening it would connect to its store.
-                ValidatedListener::Http(HttpListener { cache: None, ..HttpListener::clone(http) }.into())
+                // Leave out the cache's tiers, since opening them would use the disk and the store.
+                let mut cache = cache.clone();
+                cache.settings.bucket = None;
+                cache.settings.local.get_or_insert_default().capacity = crds::units::ByteSize::mebibytes(0);
+                ValidatedListener::Http(
+                    HttpListener { cache: Some(cache), ..HttpListener::clone(http) }.into(),
+                )
             }),
             _ => None,
         };
-        let prepared = builder.prepare(without_cache.as_ref().unwrap_or(listener), None);
+        let prepared = builder.prepare(without_tiers.as_ref().unwrap_or(listener), None);
         listener_problems.extend(prepared.err().into_iter().flatten());
         let acme_problems = listener.acme().map(acme::check).unwrap_or_default();
         listener_problems

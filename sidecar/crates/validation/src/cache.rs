@@ -23,6 +23,12 @@ pub(super) fn check_cache(listener: &HttpListener, scope: &mut FieldScope<'_>) {
         }
         _ => {}
     }
+    if cache.fill.is_some() && listener.sites.iter().any(|site| site.aws_sigv4.is_some()) {
+        scope.field("fill").report(
+            "a site with awsSigv4 fetches missing ranges with its own key",
+            "remove fill, or remove awsSigv4 from the sites",
+        );
+    }
     let Some(interval) = cache.settings.revalidation_interval() else { return };
     let scope = &mut scope.field("revalidateAfter");
     if interval > MAX_REVALIDATE_AFTER.as_std() {

@@ -46,7 +46,10 @@ use self::{
 pub(super) use self::{forward::forward, request::CacheRequest};
 use sidecar_http_types::message::{Method, RequestHead};
 
-use super::metrics::{CacheCounters, CacheResult};
+use super::{
+    metrics::{CacheCounters, CacheResult},
+    sign::FillKey,
+};
 
 const MAX_RECENT_WRITES: usize = 4096;
 
@@ -62,6 +65,7 @@ pub(super) struct HttpCacheLayer {
     range_readers: Arc<RangeReaders>,
     trust: Arc<RevalidationTrust>,
     pending_misses: PendingMisses,
+    pub(super) fill_key: Option<Arc<FillKey>>,
     pub(super) counters: Arc<CacheCounters>,
 }
 
@@ -71,6 +75,7 @@ impl HttpCacheLayer {
     pub(super) fn open(
         listener: &HttpListener,
         settings: &config::Cache,
+        fill_key: Option<Arc<FillKey>>,
         caches: &CacheRegistry,
         previous: Option<&Arc<Self>>,
     ) -> io::Result<Arc<Self>> {
@@ -98,6 +103,7 @@ impl HttpCacheLayer {
             ),
             trust: caches.new_trust(),
             pending_misses: PendingMisses::new(),
+            fill_key,
             counters: previous.map(|previous| Arc::clone(&previous.counters)).unwrap_or_default(),
         }))
     }

@@ -50,7 +50,7 @@ use super::{
     retry::RetryPolicy,
     route::{ListenerRoutes, RequestMatcher, RoutingSnapshot},
     settings::ListenerSettings,
-    sign::SiteSigners,
+    sign::{FillKey, SiteSigners},
     upstream::Upstream,
 };
 
@@ -218,6 +218,10 @@ impl Filters {
             problems.extend(errors);
             None
         });
+        let fill_key = config.cache.as_ref().and_then(|cache| cache.fill.as_ref()).and_then(|fill| {
+            let key = FillKey::load(&config.name, &fill.aws_sigv4, previous.and_then(Self::fill_key));
+            ok_or_record(&mut problems, "cache.fill.awsSigv4", key)
+        });
         if !problems.is_empty() {
             return Err(problems);
         }
@@ -241,7 +245,7 @@ impl Filters {
             ),
             authenticator,
             public_requests: public,
-            cache: open_cache(config, &services.caches, previous),
+            cache: open_cache(config, fill_key, &services.caches, previous),
             unsent_mesh_edge: None,
             trusted_proxies: TrustedProxies::new(&config.settings.trusted_proxies),
             route_tables: route_tables.take(1 + MAX_PREVIOUS_ROUTE_TABLES).collect(),
@@ -283,6 +287,10 @@ impl Filters {
     /// Returns the response cache, if one is configured.
     pub(super) fn cache(&self) -> Option<&Arc<HttpCacheLayer>> {
         self.cache.as_ref()
+    }
+
+    pub(super) fn fill_key(&self) -> Option<&Arc<FillKey>> {
+        self.cache.as_ref()?.fill_key.as_ref()
     }
 
     /// Returns the newest routes, if the listener has any.
@@ -411,11 +419,12 @@ impl FilterState {
 /// Opens the cache. If its thread cannot be started, requests bypass it and go to the backends.
 fn open_cache(
     config: &HttpListener,
+    fill_key: Option<Arc<FillKey>>,
     caches: &CacheRegistry,
     previous: Option<&Filters>,
 ) -> Option<Arc<HttpCacheLayer>> {
     let settings = config.cache.as_ref()?;
-    let opened = HttpCacheLayer::open(config, settings, caches, previous.and_then(Filters::cache));
+    let opened = HttpCacheLayer::open(config, settings, fill_key, caches, previous.and_then(Filters::cache));
     let listener = &config.name;
     opened
         .inspect_err(|error| {

@@ -76,6 +76,10 @@ crds::metrics! {
         "Body bytes served from the cache instead of a backend",
         "To see how much backend traffic the cache saves";
 
+    pub(crate) FILL_KEY_REJECTIONS: Counter = "sidecar_http_cache_fill_key_rejections", LISTENER_LABELS,
+        "Requests signed with the key in `cache.fill` that a backend rejected",
+        "When it increases: the key has the wrong region or may not read a bucket, so partial hits save less";
+
     pub(crate) CONNECTIONS: Gauge = "sidecar_http_connections", LISTENER_LABELS,
         "Open client connections",
         "When file descriptor or memory usage grows: it should track the size of the clients' connection pools";

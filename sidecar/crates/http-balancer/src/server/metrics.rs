@@ -267,7 +267,14 @@ fn encode_caches(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerM
     let bytes = caching.iter().map(|(listener, counters)| {
         ([("listener", *listener)], MetricValue::Count(counters.bytes_served.load(Ordering::Relaxed)))
     });
-    encode_family(encoder, &descriptors::CACHE_BYTES, bytes)
+    encode_family(encoder, &descriptors::CACHE_BYTES, bytes)?;
+    let rejections = listeners.iter().filter_map(|listener| {
+        Some((
+            [("listener", &*listener.name)],
+            counter_value(&listener.filters.borrow().fill_key()?.failures)?,
+        ))
+    });
+    encode_family(encoder, &descriptors::FILL_KEY_REJECTIONS, rejections)
 }
 
 fn encode_load(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerMetrics>]) -> fmt::Result {
@@ -308,6 +315,7 @@ pub fn metric_groups() -> [MetricGroup; 5] {
                 &descriptors::REQUEST_DURATION,
                 &descriptors::CACHE_REQUESTS,
                 &descriptors::CACHE_BYTES,
+                &descriptors::FILL_KEY_REJECTIONS,
             ],
         },
         MetricGroup {

@@ -57,6 +57,11 @@ impl SignedAddress {
         Ok(Self { host: Some(host), path })
     }
 
+    /// Keeps the client's host, even if the site has its own.
+    pub(super) fn unchanged(request: &RequestHead) -> Self {
+        Self { host: Some(String::from_utf8_lossy(request.host()).into_owned()), path: None }
+    }
+
     pub(crate) fn apply<'a>(&'a self, edits: RequestEdits<'a>) -> RequestEdits<'a> {
         RequestEdits {
             host: self.host.as_deref().or(edits.host),

@@ -4,6 +4,7 @@
 //! presigned URL is forwarded unchanged.
 
 mod addressing;
+mod fill_key;
 
 use std::{
     borrow::Cow,
@@ -31,7 +32,7 @@ use sidecar_http_types::message::{BadRequest, Framing, RequestEdits, RequestHead
 use sidecar_s3_cache::credentials::{self, RefreshingCredentials};
 
 use self::addressing::S3Endpoints;
-pub(super) use self::addressing::SignedAddress;
+pub(super) use self::{addressing::SignedAddress, fill_key::FillKey};
 
 /// Characters that are percent-encoded in the canonical path.
 const PATH_ENCODE_SET: &AsciiSet =
@@ -52,7 +53,11 @@ const VPC_LATTICE: &str = "vpc-lattice-svcs";
 
 /// The signers of a listener, by site name.
 #[derive(Debug, Default)]
-pub(super) struct SiteSigners(Vec<SignedSite>);
+pub(super) struct SiteSigners {
+    sites: Vec<SignedSite>,
+    /// The signer of a [`FillKey`], which applies to every site and keeps the client's host.
+    fill: Option<Arc<Sigv4Signer>>,
+}
 
 #[derive(Debug)]
 struct SignedSite {
@@ -91,7 +96,8 @@ impl SiteSigners {
             let existing = previous.and_then(|previous| previous.for_site(&site.name));
             let signer = match existing.filter(|existing| existing.settings == *settings) {
                 Some(existing) => Ok(Arc::clone(existing)),
-                None => Sigv4Signer::new(&listener.name, &site.name, settings).map(Arc::new),
+                None => Sigv4Signer::new(format!("listener {} site {}", listener.name, site.name), settings)
+                    .map(Arc::new),
             };
             match signer {
                 Ok(signer) => signers.push(SignedSite {
@@ -102,12 +108,12 @@ impl SiteSigners {
                 Err(problem) => problems.push(problem.with_path_prefix(&format!("sites[{index}].awsSigv4"))),
             }
         }
-        if problems.is_empty() { Ok(Self(signers)) } else { Err(problems) }
+        if problems.is_empty() { Ok(Self { sites: signers, fill: None }) } else { Err(problems) }
     }
 
     /// Returns the site's signer, or `None` if its requests are forwarded without signing.
     pub(super) fn for_site(&self, site: &str) -> Option<&Arc<Sigv4Signer>> {
-        self.find(site).map(|site| &site.signer)
+        self.find(site).map(|site| &site.signer).or(self.fill.as_ref())
     }
 
     /// Returns the host and path with which a request is signed for `backend`.
@@ -117,19 +123,22 @@ impl SiteSigners {
         request: &RequestHead,
         edits: &RequestEdits<'_>,
     ) -> Result<SignedAddress, BadRequest> {
+        if self.fill.is_some() {
+            return Ok(SignedAddress::unchanged(request));
+        }
         let endpoints = self.find(&backend.site).and_then(|site| site.endpoints.as_ref());
         SignedAddress::new(backend, endpoints, request, edits)
     }
 
     fn find(&self, name: &str) -> Option<&SignedSite> {
-        self.0.iter().find(|site| site.name == name)
+        self.sites.iter().find(|site| site.name == name)
     }
 }
 
 impl Sigv4Signer {
-    fn new(listener: &str, site: &str, settings: &AwsSigv4) -> Result<Self, Problem> {
+    fn new(label: String, settings: &AwsSigv4) -> Result<Self, Problem> {
         let provider = credentials::provider_for_request_signing(&settings.keys, &settings.region)?;
-        let credentials = RefreshingCredentials::start(format!("listener {listener} site {site}"), provider);
+        let credentials = RefreshingCredentials::start(label, provider);
         Ok(Self { settings: settings.clone(), credentials, clock_skew_secs: AtomicI64::new(0) })
     }
 
@@ -313,7 +322,7 @@ mod tests {
         };
         let keys = AwsKeyFiles { access_key_file: file("a", "key"), secret_key_file: file("b", "secret") };
         let settings = AwsSigv4 { service: service.to_owned(), ..AwsSigv4::new("eu-central-1", keys) };
-        (Sigv4Signer::new("test", "main", &settings).unwrap(), directory)
+        (Sigv4Signer::new("test".to_owned(), &settings).unwrap(), directory)
     }
 
     fn request(text: &str) -> RequestHead {

@@ -5,14 +5,15 @@
 //! signed `Range` header cannot be changed, so in that case the whole response is requested again and the
 //! bytes already delivered are skipped.
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 use sidecar_http_types::message::{Framing, Method, RequestEdits, RequestHead, ResponseHead};
 
 use super::{Upstream, UpstreamRequest};
+use crate::sign::FillKey;
 
 /// Describes how to request and validate parts of a response. All ranges are within the object.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct ResumePlan {
     etag: Vec<u8>,
     /// The bytes of the client's response.
@@ -24,6 +25,8 @@ pub(crate) struct ResumePlan {
     /// Whether the request's signature covers its `Range` header. If so, the range cannot be changed, and the
     /// response must be fetched again from its first byte.
     pub(crate) is_range_signed: bool,
+    /// Replaces a signature that covers the range.
+    fill_key: Option<Arc<FillKey>>,
 }
 
 /// The header edits that turn the client's request into one for a part.
@@ -31,6 +34,7 @@ pub(crate) struct PartRequest<'a> {
     original: UpstreamRequest<'a>,
     omitted_headers: Vec<&'a str>,
     extra_lines: Vec<u8>,
+    fill_key: Option<Arc<FillKey>>,
 }
 
 impl ResumePlan {
@@ -49,6 +53,7 @@ impl ResumePlan {
             object_size,
             has_if_match: request.fields.get("if-match").is_some(),
             is_range_signed: request.signature().covers(b"range"),
+            fill_key: None,
         })
     }
 
@@ -78,6 +83,25 @@ impl ResumePlan {
         self
     }
 
+    /// Allows changing a signed range by signing it with `key`. Send no such request until a backend has
+    /// authorized the client's own.
+    pub(crate) fn with_fill_key(mut self, key: Option<&Arc<FillKey>>, request: &RequestHead) -> Self {
+        self.fill_key = key.filter(|key| self.is_range_signed && key.can_sign(request)).cloned();
+        self.is_range_signed &= self.fill_key.is_none();
+        self
+    }
+
+    pub(crate) fn uses_fill_key(&self) -> bool {
+        self.fill_key.is_some()
+    }
+
+    /// Goes back to the client's own signature and returns `true`, if `status` rejects the fill key.
+    pub(crate) fn drop_rejected_fill_key(&mut self, request: &RequestHead, status: u16) -> bool {
+        let is_rejected = self.fill_key.take_if(|key| key.check_rejection(request, status)).is_some();
+        self.is_range_signed |= is_rejected;
+        is_rejected
+    }
+
     pub(crate) fn request_for<'a>(
         &self,
         part: &Range<u64>,
@@ -88,6 +112,7 @@ impl ResumePlan {
             original,
             omitted_headers: original.edits.omitted_headers.iter().copied().chain(replaced).collect(),
             extra_lines: [original.edits.extra_lines, &self.header_lines(part)].concat(),
+            fill_key: self.fill_key.clone(),
         }
     }
 
@@ -129,7 +154,8 @@ impl PartRequest<'_> {
             extra_lines: &self.extra_lines,
             ..self.original.edits
         };
-        UpstreamRequest { edits, ..self.original }
+        let signers = self.fill_key.as_ref().map(|key| &key.signers).or(self.original.signers);
+        UpstreamRequest { edits, signers, ..self.original }
     }
 }
 

@@ -61,7 +61,7 @@ impl RefreshingCredentials {
     }
 
     /// Returns the error of the most recent fetch, if it failed.
-    pub(super) fn last_error(&self) -> Option<String> {
+    pub fn last_error(&self) -> Option<String> {
         match &*self.status.borrow() {
             FetchStatus::Failed(reason) => Some(reason.clone()),
             FetchStatus::Pending | FetchStatus::Succeeded => None,
@@ -69,7 +69,7 @@ impl RefreshingCredentials {
     }
 
     /// Returns the credentials unless they are missing or expired.
-    fn current(&self) -> Option<Arc<Credentials>> {
+    pub fn current(&self) -> Option<Arc<Credentials>> {
         self.current
             .load_full()
             .filter(|credentials| credentials.expiry().is_none_or(|expiry| expiry > SystemTime::now()))

@@ -19,12 +19,20 @@ use crate::{
         control::CacheControl,
         record::ObjectRecord,
         request::{CacheAction, RequestedRange},
-        storage::{CacheFillTap, ReadMode},
+        storage::{BodyRead, CacheFillTap, ReadMode},
         version::{StoragePolicy, VersionMetadata},
     },
     metrics::CacheResult,
     upstream::{ForwardError, UpstreamExchange, UpstreamRequest},
 };
+
+/// Why a conditional request did not show that the caller may read the cached version.
+pub(super) enum Unconfirmed {
+    /// The origin sent this response instead of a 304.
+    Answered(Box<UpstreamExchange>),
+    /// The request must be repeated without the condition.
+    Repeat(MissReason),
+}
 
 impl CacheForwarder<'_> {
     pub(super) async fn fetch(&mut self, action: CacheAction) -> Result<UpstreamExchange, ForwardError> {
@@ -84,7 +92,7 @@ impl CacheForwarder<'_> {
             pending = self.find_revalidatable();
         }
         let Some((pending, condition)) = pending else {
-            return match self.fetch_gaps().await? {
+            return match Box::pin(self.fetch_gaps()).await? {
                 Some(exchange) => Ok(exchange),
                 None => self.forward_unmodified().await,
             };
@@ -97,18 +105,22 @@ impl CacheForwarder<'_> {
     /// for that.
     fn find_revalidatable(&mut self) -> Option<(PendingRead, Vec<u8>)> {
         let record = self.select_record()?;
+        let condition = self.condition_for(&record)?;
+        let read =
+            self.start_read(&record, ReadMode::Confirmed).or_else(|| self.start_open_ended_read(&record))?;
+        Some((read, condition))
+    }
+
+    /// Returns the header line that asks the origin to confirm a version, if the request can carry it.
+    pub(super) fn condition_for(&self, record: &ObjectRecord) -> Option<Vec<u8>> {
         let version = &record.version;
         let (name, value) = version.conditional_header()?;
         // A weak validator identifies a response only among those to the same request and from the same
         // backends.
         let is_applicable = version.is_strong
             || self.is_public && version.selector.matches(&self.request().fields, self.salt);
-        if !is_applicable || self.request().signature().covers(name) {
-            return None;
-        }
-        let read =
-            self.start_read(&record, ReadMode::Confirmed).or_else(|| self.start_open_ended_read(&record))?;
-        Some((read, [name, b": ", value, b"\r\n"].concat()))
+        (is_applicable && !self.request().signature().covers(name))
+            .then(|| [name, b": ", value, b"\r\n"].concat())
     }
 
     /// Revalidates a cached object with the origin while the read from the cache is in progress.
@@ -117,13 +129,35 @@ impl CacheForwarder<'_> {
         mut pending: PendingRead,
         condition: &[u8],
     ) -> Result<UpstreamExchange, ForwardError> {
-        if self.are_all_backends_distrusted() {
-            drop(pending);
-            return Box::pin(self.authorize_unconditionally()).await;
-        }
         let cached = Arc::clone(&pending.record);
+        let update = match self.confirm(&cached, condition, Some(&mut pending.body)).await? {
+            Ok(update) => update,
+            Err(unconfirmed) => {
+                drop(pending);
+                return Box::pin(self.handle_unconfirmed(unconfirmed)).await;
+            }
+        };
+        if let Some(exchange) = self.serve(pending, ServeReason::Revalidated(&update)).await {
+            self.apply_revalidation(&cached, &update);
+            self.grant(&update);
+            return Ok(exchange);
+        }
+        self.fall_back_to_origin(self.storage.handle_failed_read(self.key)).await
+    }
+
+    /// Sends the client's request with `condition`, while `read` starts. Returns a 304 that confirms the version
+    /// and authorizes the caller.
+    pub(super) async fn confirm(
+        &mut self,
+        cached: &ObjectRecord,
+        condition: &[u8],
+        read: Option<&mut BodyRead>,
+    ) -> Result<Result<ResponseHead, Unconfirmed>, ForwardError> {
+        if self.are_all_backends_distrusted() {
+            return Ok(Err(Unconfirmed::Repeat(MissReason::Untrusted304)));
+        }
         if let Some(variant) =
-            self.variant_key(&cached).filter(|_| self.is_public && self.key == self.primary_key)
+            self.variant_key(cached).filter(|_| self.is_public && self.key == self.primary_key)
         {
             // Another sidecar may have stored this request's own variant.
             let _ = self.storage.start_index_lookup(variant);
@@ -133,46 +167,52 @@ impl CacheForwarder<'_> {
             edits: RequestEdits { extra_lines: &extra, ..self.upstream_request.edits },
             ..self.upstream_request
         };
-        let exchange = pending.body.prefetch_during(pin!(self.send(upstream_request))).await?;
+        let exchange = match (read, pin!(self.send(upstream_request))) {
+            (Some(read), sending) => read.prefetch_during(sending).await?,
+            (None, sending) => sending.await?,
+        };
         if self.response.status == 412 && self.request().fields.get("if-match").is_some() {
             // Either the object has changed, or the origin rejects the client's `If-Match` combined with our
             // `If-None-Match`.
             exchange.record_status(412);
             exchange.report_completion();
-            drop(exchange);
-            return self.fall_back_to_origin(MissReason::Unusable).await;
+            return Ok(Err(Unconfirmed::Repeat(MissReason::Unusable)));
         }
         if self.response.status != 304 {
-            drop(pending);
-            // A concurrent request may already be storing the new version.
-            if self.storage.serves_fills_at_once() {
-                return Ok(self.relay_uncached_part(exchange, MissReason::Stale).await);
-            }
-            self.cache.record_result(CacheResult::Miss);
-            return Ok(self.forward_and_store(exchange, MissReason::Stale));
+            return Ok(Err(Unconfirmed::Answered(Box::new(exchange))));
         }
         let update = mem::take(self.response);
         exchange.record_status(update.status);
         exchange.finish(update.keep_alive);
         if !cached.version.is_confirmed_by(&update) {
-            return self.fall_back_to_origin(MissReason::Stale).await;
+            return Ok(Err(Unconfirmed::Repeat(MissReason::Stale)));
         }
         if !self.is_authorized_by(&update, condition).await {
-            drop(pending);
-            return Box::pin(self.authorize_unconditionally()).await;
+            return Ok(Err(Unconfirmed::Repeat(MissReason::Untrusted304)));
         }
-        if let Some(exchange) = self.serve(pending, ServeReason::Revalidated(&update)).await {
-            self.apply_revalidation(&cached, &update);
-            self.grant(&update);
-            return Ok(exchange);
-        }
-        self.fall_back_to_origin(self.storage.handle_failed_read(self.key)).await
+        Ok(Ok(update))
     }
 
-    /// Forwards a request for cached bytes unchanged. A large body still comes from the cache.
-    async fn authorize_unconditionally(&mut self) -> Result<UpstreamExchange, ForwardError> {
-        let exchange = self.send_to_origin().await?;
-        Ok(self.relay_uncached_part(exchange, MissReason::Untrusted304).await)
+    pub(super) async fn handle_unconfirmed(
+        &mut self,
+        cause: Unconfirmed,
+    ) -> Result<UpstreamExchange, ForwardError> {
+        match cause {
+            // A concurrent request may already be storing the new version.
+            Unconfirmed::Answered(exchange) if self.storage.serves_fills_at_once() => {
+                Ok(self.relay_uncached_part(*exchange, MissReason::Stale).await)
+            }
+            Unconfirmed::Answered(exchange) => {
+                self.cache.record_result(CacheResult::Miss);
+                Ok(self.forward_and_store(*exchange, MissReason::Stale))
+            }
+            // A large body still comes from the cache.
+            Unconfirmed::Repeat(MissReason::Untrusted304) => {
+                let exchange = self.send_to_origin().await?;
+                Ok(self.relay_uncached_part(exchange, MissReason::Untrusted304).await)
+            }
+            Unconfirmed::Repeat(reason) => self.fall_back_to_origin(reason).await,
+        }
     }
 
     async fn fall_back_to_origin(&mut self, reason: MissReason) -> Result<UpstreamExchange, ForwardError> {

@@ -2,11 +2,14 @@
 //! before any of them is sent.
 //!
 //! - If the range can be changed, only the gaps are requested.
-//! - If it is signed, the request is forwarded, and the response is closed once the rest is cached.
+//! - If it is signed, it is revalidated like a hit, and the gaps are requested with the fill key.
+//! - Without that key, the request is forwarded, and the response is closed once the rest is cached.
 //! - An open-ended read with a long cached start is revalidated like a hit. Its first gap is requested only when
 //!   the client gets there, because Hadoop hangs up at the end of its split.
 
 use std::{ops::Range, sync::Arc};
+
+use sidecar_http_types::message::ResponseHead;
 
 use super::{CacheForwarder, serve::PendingRead};
 use crate::{
@@ -28,27 +31,47 @@ const MIN_OPEN_ENDED_PREFIX_BYTES: u64 = 8 << 20;
 /// limit keeps that pause below common read timeouts.
 const MAX_SIGNED_PREFIX_BYTES: u64 = 1 << 30;
 
+/// A range is not split with the fill key unless that saves this much, because it takes another round trip.
+const MIN_FILL_KEY_SAVING_BYTES: u64 = 128 << 10;
+
 type Plan = BodyPlan<UpstreamExchange>;
 
 impl CacheForwarder<'_> {
-    /// Requests the first gap, whose response also authorizes the read. Returns `None` if the request must be
-    /// forwarded unchanged.
+    /// Requests the first gap. Unless the fill key signs it, its response also authorizes the read. Returns `None`
+    /// if the request must be forwarded unchanged.
     pub(super) async fn fetch_gaps(&mut self) -> Result<Option<UpstreamExchange>, ForwardError> {
         let Some(record) = self.select_record() else { return Ok(None) };
-        let resume = self.resume_plan(&record).filter(|resume| !resume.is_range_signed);
-        let Some((plan, gap)) = resume.and_then(|resume| self.plan_first_gap(&record, resume)) else {
+        let resume = self.fill_plan(&record).filter(|resume| !resume.is_range_signed);
+        let Some((mut plan, gap)) = resume.and_then(|resume| self.plan_first_gap(&record, resume)) else {
             return Ok(None);
         };
+        let mut authorization = None;
+        if plan.resume.uses_fill_key() {
+            let range = &plan.resume.range;
+            let is_worthwhile =
+                (gap.start - range.start) + (range.end - gap.end) >= MIN_FILL_KEY_SAVING_BYTES;
+            let Some(condition) = self.condition_for(&record).filter(|_| is_worthwhile) else {
+                return Ok(None);
+            };
+            match self.confirm(&record, &condition, None).await? {
+                Ok(update) => authorization = Some(update),
+                Err(unconfirmed) => {
+                    drop(plan);
+                    return self.handle_unconfirmed(unconfirmed).await.map(Some);
+                }
+            }
+        }
         let request = plan.resume.request_for(&gap, self.upstream_request);
         let exchange = self.send(request.as_upstream_request()).await?;
         if plan.resume.match_part(self.response, &gap).is_some()
             && !record.version.is_outdated_by(self.response)
         {
             let (exchange, cache_status) = self.start_plan(plan, gap, exchange, self.response.keep_alive);
-            return Ok(self.widen_response(&record, cache_status).map(|()| exchange));
+            return Ok(self.widen_response(&record, authorization, cache_status).map(|()| exchange));
         }
         // These answer only the edited request. Usually the object has changed, and its next response replaces it.
-        if matches!(self.response.status, 206 | 400 | 412 | 416 | 501) {
+        if authorization.is_some() || matches!(self.response.status, 206 | 400 | 412 | 416 | 501) {
+            plan.resume.drop_rejected_fill_key(self.request(), self.response.status);
             exchange.record_status(self.response.status);
             exchange.report_completion();
             return Ok(None);
@@ -57,10 +80,16 @@ impl CacheForwarder<'_> {
         Ok(Some(self.forward_and_store(exchange, MissReason::Partial)))
     }
 
-    /// Replaces the head of a gap's response with the one for the client's whole range.
-    fn widen_response(&mut self, record: &ObjectRecord, cache_status: &'static str) -> Option<()> {
+    /// Replaces the head of a gap's response with the one for the client's whole range. If the client got its own
+    /// `authorization`, it sees those headers, because the fill key may have more permissions.
+    fn widen_response(
+        &mut self,
+        record: &ObjectRecord,
+        authorization: Option<ResponseHead>,
+        cache_status: &'static str,
+    ) -> Option<()> {
         let request = self.request();
-        let update = compose::copy_gap_headers(self.response)?;
+        let update = authorization.or_else(|| compose::copy_gap_headers(self.response))?;
         let parts = CachedResponseParts {
             stored: &record.head,
             revalidation_headers: Some(&update.fields),
@@ -112,7 +141,7 @@ impl CacheForwarder<'_> {
 
     /// Starts reading the cached start of a range that reaches the end of the object.
     pub(super) fn start_open_ended_read(&self, record: &Arc<ObjectRecord>) -> Option<PendingRead> {
-        let resume = self.resume_plan(record).filter(|resume| resume.range.end == record.version.size)?;
+        let resume = self.fill_plan(record).filter(|resume| resume.range.end == record.version.size)?;
         let answer = self.evaluate(record).filter(|answer| *answer != Answer::Full)?;
         let prefix = self.storage.cached_prefix(record, &resume.range)?;
         let max_bytes = if resume.is_range_signed { MAX_SIGNED_PREFIX_BYTES } else { u64::MAX };
@@ -126,13 +155,18 @@ impl CacheForwarder<'_> {
     }
 
     /// Returns how to request parts of the cached version, if it answers the request.
-    pub(super) fn resume_plan(&self, record: &ObjectRecord) -> Option<ResumePlan> {
+    fn resume_plan(&self, record: &ObjectRecord) -> Option<ResumePlan> {
         let version = &record.version;
         let etag =
             version.etag.as_deref().filter(|_| version.is_strong && !self.request().uses_connection_auth)?;
         let range = self.evaluate(record)?.body_range(version.size);
         let resume = ResumePlan::new(self.request(), etag, range, version.size)?;
         Some(resume.with_signers(self.upstream, &self.upstream_request))
+    }
+
+    /// Like [`Self::resume_plan`], for the gaps that follow a revalidation.
+    pub(super) fn fill_plan(&self, record: &ObjectRecord) -> Option<ResumePlan> {
+        Some(self.resume_plan(record)?.with_fill_key(self.cache.fill_key.as_ref(), self.request()))
     }
 
     pub(super) fn plan_body(&self, record: &Arc<ObjectRecord>, resume: ResumePlan, offset: u64) -> Plan {

@@ -174,7 +174,7 @@ impl CacheForwarder<'_> {
         let is_partial = cached != answer.body_range(record.version.size);
         let mut exchange = self.open_body(&record, body).await?;
         if is_partial {
-            let mut plan = self.plan_body(&record, self.resume_plan(&record)?, cached.end);
+            let mut plan = self.plan_body(&record, self.fill_plan(&record)?, cached.end);
             let source = PartSource::Open { exchange: Box::new(exchange), is_reusable: false };
             plan.parts.push_front(BodyPart { range: cached, source });
             exchange = UpstreamExchange::from_plan(plan, &self.cache.counters);

@@ -159,7 +159,9 @@ impl ListenerStatus for Listener {
 
     fn problems(&self) -> Vec<String> {
         let filters = self.filters.borrow();
-        filters.routes().into_iter().flat_map(ListenerRoutes::problems).collect()
+        let mut problems: Vec<_> = filters.routes().into_iter().flat_map(ListenerRoutes::problems).collect();
+        problems.extend(filters.fill_key().and_then(|key| key.problem()));
+        problems
     }
 
     /// Returns the number of open connections, including idle ones.

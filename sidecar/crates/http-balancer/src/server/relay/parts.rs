@@ -156,7 +156,7 @@ impl<'a> PartRelay<'a> {
     /// reusable after the last. Returns `None` if the request should be repeated.
     async fn open_gap(
         &mut self,
-        plan: &Plan,
+        plan: &mut Plan,
         gap: &Range<u64>,
     ) -> Result<Option<(UpstreamExchange, bool)>, NextAction> {
         let is_resuming = std::mem::take(&mut self.is_resuming);
@@ -176,6 +176,10 @@ impl<'a> PartRelay<'a> {
                 Err(_) => return Err(self.abort()),
             };
         exchange.record_status(self.response.status);
+        if plan.resume.drop_rejected_fill_key(self.request.request, self.response.status) {
+            exchange.report_completion();
+            return Ok(None);
+        }
         // The cache must not break a response that a backend without support for ranges would have delivered.
         let whole =
             plan.resume.match_whole(self.response).filter(|_| self.has_cache_failed || plan.cache.is_some());

@@ -38,6 +38,21 @@ impl PartlyCached {
         Self::with_cache(CacheFixture::on_disk(json!({})).await, size, spans).await
     }
 
+    /// Like [`Self::new`], with a fill key of the user `filler`, who may read.
+    async fn with_fill_key(capacity: &str, size: usize, spans: &[(usize, usize)]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let key = directory.path().join("key");
+        fs::write(&key, "filler").unwrap();
+        // A file that has just changed is read only once it has settled.
+        fs::File::open(&key).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        let fill = json!({"awsSigv4": {"region": "eu-west-1", "accessKeyFile": key, "secretKeyFile": key}});
+        let listener =
+            disk_cache_listener(&directory, json!({"fill": fill, "local": {"capacity": capacity}}));
+        let cached = CacheFixture::with_listener(MockS3::start().await, listener).await;
+        cached.origin.state().readers.insert("filler".to_owned());
+        Self::with_cache((cached, directory), size, spans).await
+    }
+
     async fn with_cache(
         (cached, directory): (CacheFixture, TempDir),
         size: usize,
@@ -140,6 +155,30 @@ async fn range_is_narrowed_if_sidecar_replaces_signature() {
 }
 
 #[tokio::test]
+async fn fill_key_fetches_gaps_only_for_authorized_clients() {
+    let fixture = PartlyCached::with_fill_key("1Gi", 3, &[(1, 2)]).await;
+    let denied = fixture.send(&range_request("bob", SIGNED, &(0..3 * MIB))).await.unwrap();
+    assert_eq!((denied.status(), denied.body.len()), (403, 0));
+    assert_eq!(fixture.read(SIGNED, 0..3).await, [(0, 1), (2, 3)]);
+    assert_eq!(fixture.cached.origin.take_statuses(), [403, 304, 206, 206]);
+}
+
+#[tokio::test]
+async fn rejected_fill_key_falls_back_to_client_signature() {
+    // The second read is open-ended, so its gap is requested after the response has started.
+    for (size, span) in [(3, (1, 2)), (9, (0, 8))] {
+        let fixture = PartlyCached::with_fill_key("1Gi", size, &[span]).await;
+        fixture.cached.origin.state().readers.remove("filler");
+        assert_eq!(fixture.read(SIGNED, 0..size).await, [(0, size)]);
+        assert_eq!(fixture.cached.origin.take_statuses(), [304, 403, 206]);
+        assert_eq!(
+            fixture.cached.sidecar.metric_sum("sidecar_http_cache_fill_key_rejections_total", ""),
+            1.0
+        );
+    }
+}
+
+#[tokio::test]
 async fn http2_client_gets_all_parts() {
     let fixture = PartlyCached::new(4, &[(0, 1), (2, 3)]).await;
     let request = Request::get("http://s3/b/k")
@@ -200,15 +239,25 @@ async fn failed_parts_are_fetched_again() {
     }
 }
 
-/// Sends concurrent reads among overwrites, evictions, broken connections and damage to the disk.
 #[tokio::test]
 async fn random_ranges_never_mix_versions() {
-    const SIZE: usize = 6 * MIB;
+    let cache = CacheFixture::on_disk(json!({"local": {"capacity": "8Mi"}})).await;
     let seed = seed();
     println!("reproduce with SEED={seed}");
+    check_random_ranges(seed, PartlyCached::with_cache(cache, 7, &[(0, 1)]).await).await;
+}
+
+#[tokio::test]
+async fn random_ranges_with_fill_key_never_mix_versions() {
+    let seed = seed();
+    println!("reproduce with SEED={seed}");
+    check_random_ranges(seed, PartlyCached::with_fill_key("8Mi", 7, &[(0, 1)]).await).await;
+}
+
+/// Sends concurrent reads among overwrites, evictions, broken connections and damage to the disk.
+async fn check_random_ranges(seed: u64, fixture: PartlyCached) {
+    const SIZE: usize = 6 * MIB;
     let mut rng = Rng::with_seed(seed);
-    let cache = CacheFixture::on_disk(json!({"local": {"capacity": "8Mi"}})).await;
-    let fixture = PartlyCached::with_cache(cache, 7, &[(0, 1)]).await;
     // The content type names the version, so that the head is checked against the body.
     let version = |number: usize| {
         OriginObject::new(
