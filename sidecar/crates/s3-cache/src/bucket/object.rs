@@ -103,6 +103,20 @@ impl CachedObject {
         self.stored_slices(range).is_some()
     }
 
+    /// Returns the longest runs of stored bytes within `range`, in order.
+    pub fn stored_spans(&self, range: &Range<u64>) -> Vec<Range<u64>> {
+        let mut spans: Vec<Range<u64>> = Vec::new();
+        for extent in self.piece_tracker.state.load().extents.iter() {
+            let part = extent.start.max(range.start)..extent.range().end.min(range.end);
+            match spans.last_mut() {
+                _ if part.is_empty() => {}
+                Some(last) if part.start <= last.end => last.end = last.end.max(part.end),
+                _ => spans.push(part),
+            }
+        }
+        spans
+    }
+
     /// Returns `true` if `range` can be served without contacting the origin. The first byte must be readable
     /// now. Later bytes also count if they are part of an in-flight response or upload.
     pub fn can_serve_without_origin(&self, range: Range<u64>) -> bool {

@@ -164,9 +164,11 @@ impl Storage {
         Some(BodyRead { range, mode, source })
     }
 
-    /// Returns the start of `range`, as far as the disk has it.
+    /// Returns the start of `range`, as far as one tier has it.
     pub(super) fn cached_prefix(&self, record: &ObjectRecord, range: &Range<u64>) -> Option<Range<u64>> {
-        self.disk_object(record)?.find_span(range.clone(), |_| true).filter(|span| span.start == range.start)
+        let on_disk = self.disk_object(record).and_then(|object| object.find_span(range.clone(), |_| true));
+        let spans = record.object.stored_spans(range).into_iter().chain(on_disk);
+        spans.filter(|span| span.start == range.start).max_by_key(|span| span.end)
     }
 
     fn start_bucket_read(&self, record: &ObjectRecord, range: &Range<u64>, mode: ReadMode) -> Option<Source> {

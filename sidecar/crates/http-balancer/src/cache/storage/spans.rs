@@ -1,11 +1,11 @@
-//! Supplies the spans of a partial hit from the disk, and stores its gaps.
+//! Supplies the spans of a partial hit from the disk or the bucket, and stores its gaps.
 
 use std::{ops::Range, sync::Arc};
 
 use futures::FutureExt;
 use sidecar_http_types::message::ResponseHead;
 
-use super::{CacheFillTap, Source, Storage};
+use super::{CacheFillTap, ReadMode, Source, Storage};
 use crate::{
     cache::record::ObjectRecord,
     metrics::CacheCounters,
@@ -13,10 +13,24 @@ use crate::{
     upstream::{BodyPart, PartSource, SpanSource, UpstreamExchange},
 };
 
+/// A shorter span is not worth a request to the bucket.
+const MIN_BUCKET_SPAN_BYTES: u64 = 1 << 20;
+
+#[derive(Clone)]
 pub(in crate::cache) struct StoredSpans {
     pub(in crate::cache) storage: Arc<Storage>,
     pub(in crate::cache) record: Arc<ObjectRecord>,
     pub(in crate::cache) counters: Arc<CacheCounters>,
+}
+
+impl StoredSpans {
+    /// Starts the read only when the client gets there, because it takes memory and a connection.
+    async fn read_from_bucket(self, span: Range<u64>) -> Option<UpstreamExchange> {
+        let Self { storage, record, counters } = self;
+        let read = storage.start_read(&record, span, ReadMode::Confirmed, true)?;
+        let (body, copy) = storage.open_body(&record.object.key(), &record, read).await?;
+        Some(UpstreamExchange::from_cache(body, &counters).with_body_tap(copy))
+    }
 }
 
 impl SpanSource<UpstreamExchange> for StoredSpans {
@@ -25,8 +39,18 @@ impl SpanSource<UpstreamExchange> for StoredSpans {
         range: Range<u64>,
         is_wanted: &dyn Fn(&Range<u64>) -> bool,
     ) -> Option<BodyPart<UpstreamExchange>> {
-        let object = self.storage.disk_object(&self.record)?;
-        let range = object.find_span(range, is_wanted)?;
+        let object = self.storage.disk_object(&self.record);
+        let on_disk = object.as_ref().and_then(|object| object.find_span(range.clone(), is_wanted));
+        let before = range.start..on_disk.as_ref().map_or(range.end, |span| span.start);
+        let mut in_bucket = self.record.object.stored_spans(&before).into_iter();
+        if self.storage.bucket_obstacle().is_none()
+            && let Some(range) =
+                in_bucket.find(|span| span.end - span.start >= MIN_BUCKET_SPAN_BYTES && is_wanted(span))
+        {
+            let open = self.clone().read_from_bucket(range.clone());
+            return Some(BodyPart { range, source: PartSource::Cached(open.boxed_local()) });
+        }
+        let (object, range) = object.zip(on_disk)?;
         let read = Source::Disk(self.storage.disk()?.read(object, range.clone(), true)?);
         let counters = Arc::clone(&self.counters);
         let open = async move { Some(UpstreamExchange::from_cache(read.open().await?, &counters)) };

@@ -1,4 +1,4 @@
-//! Reads of which the disk has only some bytes.
+//! Reads of which the cache has only some bytes.
 
 use std::{fs, mem, ops::Range, os::unix::fs::FileExt};
 
@@ -18,7 +18,7 @@ use super::{
 use crate::support::{
     HttpMessage, RawClient,
     h2::{H2Client, collect_body},
-    with_step_timeout,
+    wait_until, with_step_timeout,
 };
 
 const MIB: usize = 1 << 20;
@@ -119,6 +119,14 @@ async fn unsigned_range_fetches_only_gaps() {
     let whole = fixture.cached.request("alice", PATH, "").await;
     assert_eq!(whole.header("cache-status"), Some("sidecar; fwd=partial; stored; detail=partial-hit"));
     assert!(comparable_parts(&whole) == comparable_parts(&direct.receive().await.unwrap()));
+}
+
+#[tokio::test]
+async fn bucket_supplies_spans() {
+    let cache = (CacheFixture::new(json!({"timeout": "20s"})).await, tempfile::tempdir().unwrap());
+    let fixture = PartlyCached::with_cache(cache, 5, &[(1, 3)]).await;
+    wait_until("the span is stored", || !fixture.cached.store.state().cache_index_keys().is_empty()).await;
+    assert_eq!(fixture.read(UNSIGNED, 0..5).await, [(0, 1), (3, 5)]);
 }
 
 #[tokio::test]
