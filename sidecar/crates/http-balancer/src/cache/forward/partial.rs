@@ -27,6 +27,8 @@ use crate::{
 /// the backend connection.
 const MIN_BYTES_TO_PREFER_CACHED_BODY: u64 = 4 << 20;
 const MIN_OPEN_ENDED_PREFIX_BYTES: u64 = 8 << 20;
+/// Hadoop, which always sends `If-Match`, also hangs up after a single column of a Parquet file.
+const MIN_HADOOP_PREFIX_BYTES: u64 = 128 << 10;
 /// A client with a signed range that does reach the gap gets nothing while the prefix is downloaded again. This
 /// limit keeps that pause below common read timeouts.
 const MAX_SIGNED_PREFIX_BYTES: u64 = 1 << 30;
@@ -145,7 +147,9 @@ impl CacheForwarder<'_> {
         let answer = self.evaluate(record).filter(|answer| *answer != Answer::Full)?;
         let prefix = self.storage.cached_prefix(record, &resume.range)?;
         let max_bytes = if resume.is_range_signed { MAX_SIGNED_PREFIX_BYTES } else { u64::MAX };
-        if !(MIN_OPEN_ENDED_PREFIX_BYTES..=max_bytes).contains(&(prefix.end - prefix.start))
+        let has_if_match = self.request().fields.get("if-match").is_some();
+        let min_bytes = if has_if_match { MIN_HADOOP_PREFIX_BYTES } else { MIN_OPEN_ENDED_PREFIX_BYTES };
+        if !(min_bytes..=max_bytes).contains(&(prefix.end - prefix.start))
             || self.are_all_backends_distrusted()
         {
             return None;

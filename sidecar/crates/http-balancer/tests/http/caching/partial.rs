@@ -214,6 +214,17 @@ async fn open_ended_read_requests_gap_only_when_reached() {
 }
 
 #[tokio::test]
+async fn hadoop_gets_short_prefix_from_cache() {
+    let fixture = PartlyCached::new(3, &[(0, 1)]).await;
+    let cached = fixture.send(&range_request("alice", SIGNED, &(0..1))).await.unwrap();
+    let condition = format!("If-Match: {}\r\nRange:", cached.header("etag").unwrap());
+    let request = range_request("alice", "host;if-match;range", &(0..3 * MIB)).replace("Range:", &condition);
+    let response = fixture.send(&request).await.unwrap();
+    assert_eq!(response.header("cache-status"), Some("sidecar; fwd=partial; detail=partial-hit"));
+    assert!(response.body == fixture.content);
+}
+
+#[tokio::test]
 async fn start_of_oversized_range_is_stored() {
     let cache = CacheFixture::on_disk(json!({"local": {"capacity": "4Mi"}})).await;
     let fixture = PartlyCached::with_cache(cache, 6, &[]).await;
