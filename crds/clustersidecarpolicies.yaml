@@ -1625,6 +1625,35 @@ spec:
                           nullable: true
                           pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           type: string
+                        fill:
+                          description: Fetches only the missing parts of a signed range, with a key of the sidecar's own.
+                          nullable: true
+                          properties:
+                            awsSigv4:
+                              description: The key that signs those requests. See the policy reference.
+                              properties:
+                                credentialsSecret:
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      maxLength: 253
+                                      minLength: 1
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      type: string
+                                  required:
+                                  - name
+                                  type: object
+                                region:
+                                  maxLength: 64
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  type: string
+                              required:
+                              - region
+                              type: object
+                          required:
+                          - awsSigv4
+                          type: object
                         fillMemory:
                           anyOf:
                           - {}
@@ -1636,6 +1665,16 @@ spec:
                           nullable: true
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
+                        group:
+                          description: Pools the disks of the policy's pods that have the same ServiceAccount into one cache. See the policy reference.
+                          nullable: true
+                          properties:
+                            port:
+                              maximum: 65535.0
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                          type: object
                         kmsObjects:
                           description: How to handle KMS-encrypted objects. Defaults to `Bypass`.
                           enum:
@@ -1859,10 +1898,9 @@ spec:
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     http2:
-                      description: Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends.
+                      description: Stream limits, flow-control windows and keepalive of HTTP/2 connections, from clients and to backends. See the policy reference.
                       properties:
                         backendMaxConcurrentStreams:
-                          description: Maximum concurrent streams per backend connection before another is opened. Defaults to `100`.
                           maximum: 65536.0
                           minimum: 1.0
                           nullable: true
@@ -1871,7 +1909,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Receive window of a client or backend connection, from 64Ki to 1Gi. Defaults to `8Mi`.
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -1879,19 +1916,16 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         maxConcurrentStreams:
-                          description: Maximum concurrent streams per client connection. Defaults to `4096`.
                           maximum: 65536.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         pingInterval:
-                          description: Sends a keepalive PING on a backend connection that has calls in flight and has been silent for this long; at least 1s.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         pingTimeout:
-                          description: Closes the connection if a keepalive PING is not answered within this time. Defaults to `20s`.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -1900,7 +1934,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Stream receive window on client and backend connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
                           maximum: 999999999.0
                           minimum: 0.0
@@ -1977,10 +2010,9 @@ spec:
                       - message: 'port must not be 15470, where the sidecar serves /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     proxyProtocol:
-                      description: PROXY protocol settings.
+                      description: PROXY protocol settings. See the policy reference.
                       properties:
                         accept:
-                          description: Requires a PROXY protocol v1 or v2 header and closes connections without one.
                           type: boolean
                       type: object
                     rateLimits:
@@ -3015,17 +3047,15 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change. See the policy reference.'
                       nullable: true
                       properties:
                         name:
-                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -3035,7 +3065,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Number or name of the Service port (not the target port).
                           maxLength: 63
                           maximum: 65535.0
                           minimum: 1.0
@@ -3465,11 +3494,10 @@ spec:
                           - TLSv1.3
                           type: string
                         selfSigned:
-                          description: Uses a self-signed certificate that each sidecar generates at startup.
+                          description: Uses a self-signed certificate that each sidecar generates at startup. See the policy reference.
                           nullable: true
                           properties:
                             hosts:
-                              description: Host names and IP addresses to include in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$

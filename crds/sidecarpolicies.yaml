@@ -214,37 +214,32 @@ spec:
                           pattern: ^\.?[A-Za-z0-9_][-A-Za-z0-9._]*(/\.?[A-Za-z0-9_][-A-Za-z0-9._]*)*/?$
                           type: string
                         reload:
-                          description: 'How to notify the application when the file changes: by HTTP request or signal.'
+                          description: 'How to notify the application when the file changes: by HTTP request or signal. See the policy reference.'
                           nullable: true
                           properties:
                             method:
-                              description: 'HTTP method of the request. Default: POST.'
                               enum:
                               - POST
                               - PUT
                               - GET
                               type: string
                             path:
-                              description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
-                              description: Port on 127.0.0.1 to send the reload request to.
                               maximum: 65535.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             process:
-                              description: Name of the process to signal, such as `nginx`.
                               maxLength: 255
                               minLength: 1
                               nullable: true
                               type: string
                             signal:
-                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -253,7 +248,6 @@ spec:
                               nullable: true
                               type: string
                             timeout:
-                              description: Timeout for the request, at least 1s. Defaults to `30s`.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -281,22 +275,19 @@ spec:
                           - name
                           type: object
                         template:
-                          description: Template that combines values from keys, ConfigMaps and Secrets.
+                          description: Template that combines values from keys, ConfigMaps and Secrets. See the policy reference.
                           nullable: true
                           properties:
                             quietPeriod:
-                              description: Delays an update until no value has changed for this long, so that related changes take effect together.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             text:
-                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
-                              description: Template variables. See the policy reference.
                               items:
                                 properties:
                                   configMap:
@@ -1373,6 +1364,34 @@ spec:
                           nullable: true
                           pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           type: string
+                        fill:
+                          description: Fetches only the missing parts of a signed range, with a key of the sidecar's own. See the policy reference.
+                          nullable: true
+                          properties:
+                            awsSigv4:
+                              properties:
+                                credentialsSecret:
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      maxLength: 253
+                                      minLength: 1
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      type: string
+                                  required:
+                                  - name
+                                  type: object
+                                region:
+                                  maxLength: 64
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  type: string
+                              required:
+                              - region
+                              type: object
+                          required:
+                          - awsSigv4
+                          type: object
                         fillMemory:
                           anyOf:
                           - {}
@@ -1384,6 +1403,16 @@ spec:
                           nullable: true
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
+                        group:
+                          description: Pools the disks of the policy's pods that have the same ServiceAccount into one cache. See the policy reference.
+                          nullable: true
+                          properties:
+                            port:
+                              maximum: 65535.0
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                          type: object
                         kmsObjects:
                           description: How to handle KMS-encrypted objects. Defaults to `Bypass`.
                           enum:
@@ -4505,11 +4534,10 @@ spec:
                           minimum: 0.0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server.
+                          description: Logs in to a MySQL or MariaDB server. See the policy reference.
                           nullable: true
                           properties:
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -5134,20 +5162,17 @@ spec:
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                       type: string
                     timeouts:
-                      description: Connection timeouts.
+                      description: Connection timeouts. See the policy reference.
                       properties:
                         connect:
-                          description: 'Timeout for connecting to a backend, including TLS. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: 'Closes a connection with no traffic in either direction for this long. Default: 1h.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         user:
-                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection if sent data is unacknowledged for this long because the peer is dead or not reading.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$

@@ -288,39 +288,32 @@ spec:
                           type: string
                         reload:
                           description: 'How to notify the application when the file
-                            changes: by HTTP request or signal.'
+                            changes: by HTTP request or signal. See the policy reference.'
                           nullable: true
                           properties:
                             method:
-                              description: 'HTTP method of the request. Default: POST.'
                               enum:
                               - POST
                               - PUT
                               - GET
                               type: string
                             path:
-                              description: Path of the request, such as `/-/reload`.
                               maxLength: 256
                               minLength: 1
                               nullable: true
                               pattern: ^/[-A-Za-z0-9._~!$&'()*+,;=:@%/?]*$
                               type: string
                             port:
-                              description: Port on 127.0.0.1 to send the reload request
-                                to.
                               maximum: 65535
                               minimum: 1
                               nullable: true
                               type: integer
                             process:
-                              description: Name of the process to signal, such as
-                                `nginx`.
                               maxLength: 255
                               minLength: 1
                               nullable: true
                               type: string
                             signal:
-                              description: Signal to send.
                               enum:
                               - HUP
                               - USR1
@@ -329,8 +322,6 @@ spec:
                               nullable: true
                               type: string
                             timeout:
-                              description: Timeout for the request, at least 1s. Defaults
-                                to `30s`.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -361,24 +352,19 @@ spec:
                           type: object
                         template:
                           description: Template that combines values from keys, ConfigMaps
-                            and Secrets.
+                            and Secrets. See the policy reference.
                           nullable: true
                           properties:
                             quietPeriod:
-                              description: Delays an update until no value has changed
-                                for this long, so that related changes take effect
-                                together.
                               maxLength: 32
                               nullable: true
                               pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                               type: string
                             text:
-                              description: Jinja template.
                               maxLength: 65536
                               minLength: 1
                               type: string
                             values:
-                              description: Template variables. See the policy reference.
                               items:
                                 properties:
                                   configMap:
@@ -1557,6 +1543,36 @@ spec:
                           nullable: true
                           pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           type: string
+                        fill:
+                          description: Fetches only the missing parts of a signed
+                            range, with a key of the sidecar's own. See the policy
+                            reference.
+                          nullable: true
+                          properties:
+                            awsSigv4:
+                              properties:
+                                credentialsSecret:
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      maxLength: 253
+                                      minLength: 1
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      type: string
+                                  required:
+                                  - name
+                                  type: object
+                                region:
+                                  maxLength: 64
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  type: string
+                              required:
+                              - region
+                              type: object
+                          required:
+                          - awsSigv4
+                          type: object
                         fillMemory:
                           anyOf:
                           - {}
@@ -1570,6 +1586,18 @@ spec:
                           nullable: true
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
+                        group:
+                          description: Pools the disks of the policy's pods that have
+                            the same ServiceAccount into one cache. See the policy
+                            reference.
+                          nullable: true
+                          properties:
+                            port:
+                              maximum: 65535
+                              minimum: 1
+                              nullable: true
+                              type: integer
+                          type: object
                         kmsObjects:
                           description: How to handle KMS-encrypted objects. Defaults
                             to `Bypass`.
@@ -5091,11 +5119,11 @@ spec:
                           minimum: 0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server.
+                          description: Logs in to a MySQL or MariaDB server. See the
+                            policy reference.
                           nullable: true
                           properties:
                             user:
-                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -5825,24 +5853,17 @@ spec:
                       pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                       type: string
                     timeouts:
-                      description: Connection timeouts.
+                      description: Connection timeouts. See the policy reference.
                       properties:
                         connect:
-                          description: 'Timeout for connecting to a backend, including
-                            TLS. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         idle:
-                          description: 'Closes a connection with no traffic in either
-                            direction for this long. Default: 1h.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         user:
-                          description: Sets `TCP_USER_TIMEOUT`, which closes a connection
-                            if sent data is unacknowledged for this long because the
-                            peer is dead or not reading.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -8826,6 +8847,37 @@ spec:
                           nullable: true
                           pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           type: string
+                        fill:
+                          description: Fetches only the missing parts of a signed
+                            range, with a key of the sidecar's own.
+                          nullable: true
+                          properties:
+                            awsSigv4:
+                              description: The key that signs those requests. See
+                                the policy reference.
+                              properties:
+                                credentialsSecret:
+                                  nullable: true
+                                  properties:
+                                    name:
+                                      maxLength: 253
+                                      minLength: 1
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                      type: string
+                                  required:
+                                  - name
+                                  type: object
+                                region:
+                                  maxLength: 64
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  type: string
+                              required:
+                              - region
+                              type: object
+                          required:
+                          - awsSigv4
+                          type: object
                         fillMemory:
                           anyOf:
                           - {}
@@ -8839,6 +8891,18 @@ spec:
                           nullable: true
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
+                        group:
+                          description: Pools the disks of the policy's pods that have
+                            the same ServiceAccount into one cache. See the policy
+                            reference.
+                          nullable: true
+                          properties:
+                            port:
+                              maximum: 65535
+                              minimum: 1
+                              nullable: true
+                              type: integer
+                          type: object
                         kmsObjects:
                           description: How to handle KMS-encrypted objects. Defaults
                             to `Bypass`.
@@ -9107,11 +9171,10 @@ spec:
                         rule: self.all(name, name.matches('[a-z-]'))
                     http2:
                       description: Stream limits, flow-control windows and keepalive
-                        of HTTP/2 connections, from clients and to backends.
+                        of HTTP/2 connections, from clients and to backends. See the
+                        policy reference.
                       properties:
                         backendMaxConcurrentStreams:
-                          description: Maximum concurrent streams per backend connection
-                            before another is opened. Defaults to `100`.
                           maximum: 65536
                           minimum: 1
                           nullable: true
@@ -9120,8 +9183,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Receive window of a client or backend connection,
-                            from 64Ki to 1Gi. Defaults to `8Mi`.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -9129,23 +9190,16 @@ spec:
                           pattern: ^[0-9]{1,9}(\.[0-9]{1,9})?(k|M|G|T|Ki|Mi|Gi|Ti)?$
                           x-kubernetes-int-or-string: true
                         maxConcurrentStreams:
-                          description: Maximum concurrent streams per client connection.
-                            Defaults to `4096`.
                           maximum: 65536
                           minimum: 1
                           nullable: true
                           type: integer
                         pingInterval:
-                          description: Sends a keepalive PING on a backend connection
-                            that has calls in flight and has been silent for this
-                            long; at least 1s.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         pingTimeout:
-                          description: Closes the connection if a keepalive PING is
-                            not answered within this time. Defaults to `20s`.
                           maxLength: 32
                           nullable: true
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -9154,8 +9208,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Stream receive window on client and backend
-                            connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
                           maximum: 999999999
                           minimum: 0
@@ -9250,11 +9302,9 @@ spec:
                           /live, /ready and /metrics: choose another'
                         rule: self != 15470
                     proxyProtocol:
-                      description: PROXY protocol settings.
+                      description: PROXY protocol settings. See the policy reference.
                       properties:
                         accept:
-                          description: Requires a PROXY protocol v1 or v2 header and
-                            closes connections without one.
                           type: boolean
                       type: object
                     rateLimits:
@@ -10349,18 +10399,16 @@ spec:
                       x-kubernetes-list-type: map
                     service:
                       description: 'Intercepts traffic to a Service: its DNS names
-                        resolve to this listener, so application URLs need not change.'
+                        resolve to this listener, so application URLs need not change.
+                        See the policy reference.'
                       nullable: true
                       properties:
                         name:
-                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: Namespace of the Service. Defaults to the policy's
-                            namespace.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -10370,8 +10418,6 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Number or name of the Service port (not the
-                            target port).
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -10855,12 +10901,10 @@ spec:
                           type: string
                         selfSigned:
                           description: Uses a self-signed certificate that each sidecar
-                            generates at startup.
+                            generates at startup. See the policy reference.
                           nullable: true
                           properties:
                             hosts:
-                              description: Host names and IP addresses to include
-                                in the certificate.
                               items:
                                 maxLength: 253
                                 pattern: ^[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?$

@@ -41,7 +41,7 @@ const FEATURE_SETTINGS: [(&str, &[&str]); 22] = [
     ("spec.http.authentication", &["apiKeys", "basic", "external", "jwt", "oidc"]),
     ("spec.http.authentication.oidc", &["bearerTokens", "oauth2Proxy"]),
     ("spec.http.authentication.oidc.oauth2Proxy", &["allowedEmails", "signInPage"]),
-    ("spec.http.cache", &["fill", "local"]),
+    ("spec.http.cache", &["fill", "group", "local"]),
     ("spec.http.health", &["grpc", "path"]),
     ("spec.http.routes", &["retry", "sessionPersistence", "splitBy"]),
     ("spec.http.sites", &["awsSigv4"]),
@@ -59,11 +59,12 @@ const FEATURE_SETTINGS: [(&str, &[&str]); 22] = [
 ];
 
 /// The keys for which `{}` turns a feature on with its defaults.
-const KEYS_WITH_DEFAULTS: [&str; 18] = [
+const KEYS_WITH_DEFAULTS: [&str; 19] = [
     "accessLog",
     "backendTls",
     "bearerTokens",
     "cache",
+    "group",
     "grpc",
     "health",
     "kv",

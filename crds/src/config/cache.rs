@@ -5,7 +5,11 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AwsKeyFiles, CacheFill, CacheSettings};
+use super::{
+    AwsKeyFiles, CacheFill, CacheSettings, HttpListener, KvCertificate, WeightedSource,
+    form::MAX_BACKEND_SOURCES,
+};
+use crate::{names::CACHE_GROUP_PORT, units::ListenAddress};
 
 /// Caches responses from a listener's backends on local disk, in a bucket, or both.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -13,6 +17,11 @@ use super::{AwsKeyFiles, CacheFill, CacheSettings};
 pub struct Cache {
     #[serde(flatten)]
     pub settings: CacheSettings,
+
+    /// Pools the disks of several sidecars into one cache. All must have the same listener name, cache name and
+    /// backends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<Box<CacheGroup>>,
 
     /// Fetches only the missing parts of a signed range, with a key of the sidecar's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -56,6 +65,7 @@ impl Cache {
     pub fn new(settings: CacheSettings, seal_key_file: String) -> Self {
         Self {
             settings,
+            group: None,
             fill: None,
             name: default_name(),
             access_key_file: None,
@@ -70,6 +80,34 @@ impl Cache {
     /// the encryption key is derived from the secret access key.
     pub fn with_inline_keys(settings: CacheSettings, keys: InlineCacheKeys) -> Self {
         Self { inline_keys: Some(keys), ..Self::new(settings, String::new()) }
+    }
+}
+
+/// The sidecars that share their cached bytes over mutual TLS.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CacheGroup {
+    /// Address to listen on for the other members. Defaults to all addresses of the host or pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<ListenAddress>,
+
+    /// Port to listen on for the other members. The pods of a Service are called on this port too.
+    #[serde(default = "default_group_port")]
+    #[schemars(range(min = 1, max = 65535))]
+    pub port: u16,
+
+    /// Sources of the members' addresses, including this sidecar's own. Weights are ignored.
+    #[schemars(length(min = 1, max = MAX_BACKEND_SOURCES))]
+    pub members: Vec<WeightedSource>,
+
+    /// Authenticates members with certificate files. If unset, they need an operator-issued identity with this
+    /// sidecar's ServiceAccount.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<KvCertificate>,
+}
+
+impl HttpListener {
+    pub fn cache_group(&self) -> Option<&CacheGroup> {
+        self.cache.as_ref()?.group.as_deref()
     }
 }
 
@@ -96,4 +134,8 @@ impl fmt::Debug for InlineCacheKeys {
 
 fn default_name() -> String {
     "sidecar".to_owned()
+}
+
+fn default_group_port() -> u16 {
+    CACHE_GROUP_PORT
 }

@@ -34,7 +34,7 @@ pub use aws::{AwsCredentials, AwsKeyFiles, AwsSigv4};
 pub use backend::{
     AddressFamily, BackendSource, ServiceBackend, Transport, UnresolvedBackend, WeightedSource,
 };
-pub use cache::{Cache, InlineCacheKeys};
+pub use cache::{Cache, CacheGroup, InlineCacheKeys};
 pub use captured::CapturedName;
 pub use files::{
     FileItem, FileSource, Files, MAX_FILE_SIZE, MAX_FILES_START_TIMEOUT, Reload, ReloadAction, ReloadTarget,
@@ -177,11 +177,12 @@ impl SidecarConfig {
         http.chain(tcp).chain(udp).filter_map(WeightedSource::service_mut)
     }
 
-    /// Returns every Service whose endpoints the sidecar may need: as backends, in the mesh or as key-value
-    /// store peers.
+    /// Returns every Service whose endpoints the sidecar may need: as backends, in the mesh, as key-value
+    /// store peers or as members of a cache group.
     pub fn services(&self) -> impl Iterator<Item = &ServiceBackend> {
         let peers = self.kv.iter().flat_map(|store| &store.peers).map(|peers| peers.backends.as_slice());
         let sets = self.listeners().flat_map(|listener| listener.backends).chain(peers);
+        let sets = sets.chain(self.cache_groups().map(|group| group.members.as_slice()));
         let mesh = self.mesh.iter().flat_map(Mesh::backend_sources);
         sets.flatten().chain(mesh).filter_map(|backend| match &backend.source {
             BackendSource::Service(service) => Some(service),
@@ -192,7 +193,13 @@ impl SidecarConfig {
     /// Returns `true` if any part of this configuration requires an identity.
     pub fn needs_identity(&self) -> bool {
         let peers = self.kv.as_ref().and_then(|kv| kv.peers.as_ref());
-        self.has_listeners_with_identity() || peers.is_some_and(|peers| peers.identity.is_some())
+        self.has_listeners_with_identity()
+            || peers.is_some_and(|peers| peers.identity.is_some())
+            || self.cache_groups().any(|group| group.certificate.is_none())
+    }
+
+    pub fn cache_groups(&self) -> impl Iterator<Item = &CacheGroup> {
+        self.http.iter().filter_map(HttpListener::cache_group)
     }
 
     fn has_listeners_with_identity(&self) -> bool {

@@ -8,7 +8,7 @@ pub(super) const VERSION: u32 = 6;
 /// Returns `true` if the configuration has any setting that [`downgrade`] changes.
 pub(super) fn is_required(config: &SidecarConfig) -> bool {
     let mut caches = config.http.iter().flat_map(|listener| &listener.cache);
-    caches.any(|cache| cache.fill.is_some())
+    caches.any(|cache| cache.fill.is_some() || cache.group.is_some())
         || config.mesh.as_ref().is_some_and(|mesh| mesh.access.needs_version_6())
 }
 
@@ -20,6 +20,7 @@ pub(super) fn downgrade(config: &mut SidecarConfig) {
     // This costs only cache hits.
     for cache in config.http.iter_mut().flat_map(|listener| &mut listener.cache) {
         cache.fill = None;
+        cache.group = None;
     }
 }
 
@@ -62,6 +63,18 @@ mod tests {
     use serde_json::{Value, json};
 
     use crate::config::SidecarConfig;
+
+    #[test]
+    fn older_sidecars_keep_their_own_cache() {
+        let config = |cache: Value| -> SidecarConfig {
+            serde_json::from_value(json!({"http": [{"name": "a", "port": 1, "sites": [], "cache": cache}]}))
+                .unwrap()
+        };
+        for cache in [json!({"group": {"members": []}}), json!({"fill": {"awsSigv4": {"region": "a"}}})] {
+            let new = config(cache);
+            assert_eq!((new.required_version(), new.for_version(5)), (6, config(json!({}))));
+        }
+    }
 
     #[test]
     fn older_sidecars_never_admit_more() {

@@ -28,6 +28,8 @@ pub const KV_PEERS_PORT: u16 = 15471;
 pub const MESH_TUNNEL_PORT: u16 = 15472;
 /// Loopback port to which all outbound TCP connections of a meshed pod are redirected.
 pub const MESH_REDIRECT_PORT: u16 = 15473;
+/// Default port on the pod IP for the members of a cache group.
+pub const CACHE_GROUP_PORT: u16 = 15474;
 /// Name of the peer port in the headless Service through which key-value stores find each other.
 pub const KV_PEERS_PORT_NAME: &str = "kv";
 

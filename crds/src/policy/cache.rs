@@ -36,6 +36,10 @@ pub struct CacheSpec {
     #[serde(flatten)]
     pub settings: CacheSettings,
 
+    /// Pools the disks of the policy's pods that have the same ServiceAccount into one cache. `{}` enables it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<CacheGroupSpec>,
+
     /// Fetches only the missing parts of a signed range, with a key of the sidecar's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fill: Option<CacheFill<AwsKeysSecret>>,
@@ -49,4 +53,14 @@ pub struct CacheSpec {
     /// Secret with the CA certificates used to verify the store. Defaults to the Mozilla root CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret: Option<SecretKeyReference>,
+}
+
+/// The pods that share their cached bytes over mutual TLS.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CacheGroupSpec {
+    /// Port on the pod's IP for the other members. Defaults to 15474, plus one for each earlier listener that has a
+    /// group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65535))]
+    pub port: Option<u16>,
 }

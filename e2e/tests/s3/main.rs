@@ -5,6 +5,7 @@
 
 mod boto;
 mod cached;
+mod group;
 mod origin;
 mod sdk;
 mod signed;

@@ -5,6 +5,7 @@ mod all_parts;
 mod applications;
 mod balancing;
 mod cache;
+mod cache_group;
 mod configuration;
 mod credentials;
 mod databases;

@@ -73,6 +73,11 @@ impl DesiredObject {
         Self::peer_service(policy, name, labels::ADDED_KV_GROUP)
     }
 
+    /// Like [`Self::kv_service`], for cache groups. A server that loads a model before it is ready needs them too.
+    pub(super) fn cache_group_service(policy: &ObjectKey) -> Self {
+        Self::peer_service(policy, kv_group::cache_service_name(&policy.name), labels::MAIN_POLICY_NAME)
+    }
+
     fn peer_service(policy: &ObjectKey, name: String, label: &str) -> Self {
         let key = ObjectKey::new(&policy.namespace, name);
         let port = ServicePort {

@@ -120,6 +120,16 @@ pub(super) fn check_ports(
             let container = container.to_owned();
             return Err(InjectError::KvPortConflict { policy, container, port, remedy });
         }
+        let group =
+            policy.spec.cache_group_ports().find(|(_, used)| *used == port && transport == Transport::Tcp);
+        if let Some((listener, _)) = group {
+            return Err(InjectError::CacheGroupPortConflict {
+                policy: policy.name_any(),
+                listener: listener.to_owned(),
+                container: container.to_owned(),
+                port,
+            });
+        }
         let uses_port = |listener: &ListenerView<'_, _>| {
             !listener.is_captured
                 && listener.port == port

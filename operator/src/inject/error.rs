@@ -134,6 +134,13 @@ pub enum InjectError {
     KvPortConflict { policy: String, container: String, port: u16, remedy: &'static str },
 
     #[error(
+        "container {} uses port {port}, where the cache group of listener {listener} listens, and containers in a \
+         pod share a network namespace: set cache.group.port in policy {policy}",
+        quote_truncated(.container)
+    )]
+    CacheGroupPortConflict { policy: String, listener: String, container: String, port: u16 },
+
+    #[error(
         "the pod has hostNetwork: true, which would expose the sidecar's listeners to every process on \
          the node: remove hostNetwork, or the annotation sidecar.io/inject"
     )]

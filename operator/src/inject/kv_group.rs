@@ -1,5 +1,5 @@
 //! Identifies the key-value group of a sidecar. It belongs to the policy that sets `kv`, which need not be the
-//! pod's main policy.
+//! pod's main policy. Cache groups find their members through the same kind of Service.
 
 use crds::{names, policy::SidecarPolicy};
 use kube::ResourceExt;
@@ -30,4 +30,13 @@ pub(crate) fn owner_uid(policy: &SidecarPolicy) -> Option<&str> {
 pub(crate) fn service_names(owner: &str) -> [String; 2] {
     // No policy's name has two consecutive dots.
     [names::kv_service_name(owner), names::kv_service_name(&format!("{owner}..added"))]
+}
+
+/// Returns the name of the Service that lists the members of a policy's cache groups: all pods with its main
+/// policy. Combined policies get one of their own, because the main policy alone may need none.
+pub(crate) fn cache_service_name(policy: &str) -> String {
+    match names::first_policy_name(policy) {
+        main if main == policy => names::kv_service_name(main),
+        main => names::kv_service_name(&format!("{main}..{}", names::policy_object_name(policy))),
+    }
 }

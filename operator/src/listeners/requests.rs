@@ -98,6 +98,7 @@ pub(super) fn convert_cache<'a>(
         secret_key_file: file(SECRET_KEY_FIELD),
         seal_key_file: file(ENCRYPTION_KEY_FIELD).unwrap_or_default(),
         ca_file: spec.ca_secret.as_ref().map(|secret| secrets.require_ca_file(secret)),
+        group: None,
         fill: spec.fill.as_ref().map(|CacheFill { aws_sigv4: key }| CacheFill {
             aws_sigv4: FillKeySettings {
                 region: key.region.clone(),

@@ -91,7 +91,9 @@ pub(crate) fn resolve(
         endpoint_slice_namespaces: BTreeSet::new(),
     };
     let mut routes = RouteResolutionState::new();
-    let http = spec.http.iter().filter_map(|listener| resolver.resolve_http(listener, &mut routes)).collect();
+    let mut http: Vec<_> =
+        spec.http.iter().filter_map(|listener| resolver.resolve_http(listener, &mut routes)).collect();
+    resolver.add_cache_groups(&key.name, &mut http);
     let tcp = spec.tcp.iter().filter_map(|listener| resolver.resolve_tcp(listener, &mut routes)).collect();
     let udp = spec.udp.iter().filter_map(|listener| resolver.resolve_udp(listener, &mut routes)).collect();
     let mesh = index.effective_mesh(key, &policy.spec);
@@ -266,17 +268,26 @@ impl<'a> PolicyResolver<'a> {
         }
     }
 
+    fn add_cache_groups(&mut self, policy: &str, listeners: &mut [HttpListener]) {
+        for (name, port) in self.spec.cache_group_ports() {
+            let listener = listeners.iter_mut().find(|listener| listener.name == name);
+            if let Some(cache) = listener.and_then(|listener| listener.cache.as_mut()) {
+                let members = self.resolve_peer_services(kv_group::cache_service_name(policy), None);
+                cache.group =
+                    Some(Box::new(config::CacheGroup { address: None, port, members, certificate: None }));
+            }
+        }
+    }
+
     /// Configures peer discovery through the headless Services that the controller creates. IPv4 is assumed
     /// until they exist, because the API server picks their IP family.
-    fn resolve_kv_peers(&mut self, policy: &ObjectKey) -> KvPeers {
-        let [own, added] = kv_group::service_names(&policy.name);
-        let service = ObjectKey::new(&policy.namespace, &own);
-        let services = [own].into_iter().chain(self.index.is_addition(policy).then_some(added));
-        let ipv6 = self.index.services.get(&service).is_some_and(|service| service.is_ipv6_primary);
-        self.endpoint_slice_namespaces.insert(policy.namespace.clone());
+    fn resolve_peer_services(&mut self, own: String, added: Option<String>) -> Vec<WeightedSource> {
+        let service = self.index.services.get(&ObjectKey::new(self.namespace, &own));
+        let ipv6 = service.is_some_and(|service| service.is_ipv6_primary);
+        self.endpoint_slice_namespaces.insert(self.namespace.to_owned());
         let to_source = |name| {
             BackendSource::Service(ServiceBackend {
-                namespace: policy.namespace.clone(),
+                namespace: self.namespace.to_owned(),
                 name,
                 port_name: KV_PEERS_PORT_NAME.to_owned(),
                 family: if ipv6 { AddressFamily::IPv6 } else { AddressFamily::IPv4 },
@@ -284,10 +295,15 @@ impl<'a> PolicyResolver<'a> {
                 ..ServiceBackend::default()
             })
         };
+        [own].into_iter().chain(added).map(|name| to_source(name).into()).collect()
+    }
+
+    fn resolve_kv_peers(&mut self, policy: &ObjectKey) -> KvPeers {
+        let [own, added] = kv_group::service_names(&policy.name);
         KvPeers {
             address: None,
             port: KV_PEERS_PORT,
-            backends: services.map(|name| to_source(name).into()).collect(),
+            backends: self.resolve_peer_services(own, self.index.is_addition(policy).then_some(added)),
             identity: Some(KvIdentity::default()),
             certificate: None,
             shared_key_file: None,

@@ -3,6 +3,7 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
+mod cache_group;
 mod directory;
 mod issuing;
 mod mesh;

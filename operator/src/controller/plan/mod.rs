@@ -199,13 +199,16 @@ fn plan_parsed_policy(
         policy.spec.kv.as_ref().filter(|_| !is_combined).map(|_| DesiredObject::kv_service(&info.key));
     let added_kv_service = (kv_service.is_some() && index.is_addition(&info.key))
         .then(|| DesiredObject::added_kv_service(&info.key));
+    let peer_service = kv_service.or_else(|| {
+        resolution.config.cache_groups().next().map(|_| DesiredObject::cache_group_service(&info.key))
+    });
     let watch_own_pod = provenance
         .as_ref()
         .map_or(policy.spec.injection.watch_own_pod, |provenance| provenance.watch_own_pod);
     let object_key = ObjectKey::new(&info.key.namespace, names::policy_object_name(&info.key.name));
     let config_map = DesiredObject::config_map(&object_key, &info.key, versions, provenance.as_ref())
         .with_mesh_selection(resolution.mesh.as_ref().map(EffectiveMesh::selection));
-    let base_objects = std::iter::once(config_map).chain(kv_service).chain(added_kv_service).collect();
+    let base_objects = std::iter::once(config_map).chain(peer_service).chain(added_kv_service).collect();
     let apply = append_rbac_objects(
         &info.key,
         base_objects,

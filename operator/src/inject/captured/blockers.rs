@@ -159,6 +159,10 @@ fn sidecar_ports(spec: &SidecarPolicySpec) -> Vec<(u16, Transport, String)> {
     if spec.kv.is_some() {
         used_ports.push((KV_PEERS_PORT, Transport::Tcp, "the key-value store uses the port".to_owned()));
     }
+    used_ports.extend(
+        spec.cache_group_ports()
+            .map(|(_, port)| (port, Transport::Tcp, "a cache group uses the port".to_owned())),
+    );
     if spec.mesh.is_some() {
         let ports = [MESH_TUNNEL_PORT, MESH_REDIRECT_PORT];
         used_ports.extend(ports.map(|port| (port, Transport::Tcp, "the mesh uses the port".to_owned())));

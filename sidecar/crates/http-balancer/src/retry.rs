@@ -15,7 +15,7 @@ const MAX_BACKOFF_FACTOR: u32 = 10;
 /// A gRPC server's request for a longer delay than this is left to the client.
 const MAX_PUSHBACK: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct RetryPolicy(config::RetryPolicy);
 
 impl RetryPolicy {

@@ -89,6 +89,8 @@ pub struct WrittenListener {
     pub feeder: ConnectionFeeder,
     pub is_http: bool,
     pub has_tls: bool,
+    /// Whether it serves only a cache group's members, over mutual TLS of its own. The mesh's rules do not apply.
+    pub is_cache_group: bool,
 }
 
 impl MeshOptions {

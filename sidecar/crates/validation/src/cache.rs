@@ -5,13 +5,14 @@ use crds::{
     units::ListenAddress,
 };
 
-use super::field_scope::FieldScope;
+use super::{common, field_scope::FieldScope};
 
 const MIN_DISK_CAPACITY_BYTES: u64 = 1 << 20;
 
 pub(super) fn check_cache(listener: &HttpListener, scope: &mut FieldScope<'_>) {
     let Some(cache) = &listener.cache else { return };
     check_bucket(cache, scope);
+    check_group(cache, &mut scope.field("group"));
     match cache.settings.disk_tier() {
         Some(disk) if disk.capacity.bytes() < MIN_DISK_CAPACITY_BYTES => {
             let message = format!("{} is too small", disk.capacity);
@@ -40,6 +41,28 @@ pub(super) fn check_cache(listener: &HttpListener, scope: &mut FieldScope<'_>) {
             "listen on a loopback address or a Unix socket, set awsSigv4 on every site, or remove revalidateAfter",
         );
     }
+}
+
+fn check_group(cache: &Cache, scope: &mut FieldScope<'_>) {
+    let Some(group) = &cache.group else { return };
+    if cache.settings.has_bucket() && cache.settings.disk_tier().is_none() {
+        scope.report(
+            "a group shares disks, and this cache has only a bucket",
+            "add local: {}, or remove group",
+        );
+    }
+    if cache.settings.revalidation_interval().is_some() {
+        scope.report(
+            "members do not see each other's writes, so revalidateAfter would serve overwritten objects",
+            "remove either group or revalidateAfter",
+        );
+    }
+    if group.address.as_ref().is_some_and(|address| address.ip().is_none()) {
+        scope
+            .field("address")
+            .report("members cannot connect to a Unix socket", "use an IP address, or remove it");
+    }
+    common::check_sources("members", &group.members, None, scope);
 }
 
 /// Checks that the fields of the bucket tier are either complete or absent.
@@ -94,6 +117,8 @@ mod tests {
             (json!({"local": {"capacity": 100}}), &["cache.local.capacity"]),
             (json!({"endpoint": "http://a"}), &["cache.bucket", "cache.sealKeyFile"]),
             (json!({"bucket": "abc", "sealKeyFile": "/k"}), &["cache.endpoint"]),
+            (json!({"group": {"members": []}, "revalidateAfter": "1s"}), &["cache.group"]),
+            (json!({"group": {"members": [], "address": "unix:/a"}}), &["cache.group.address"]),
             (json!({"revalidateAfter": "61m"}), &["cache.revalidateAfter"]),
         ] {
             assert_eq!(invalid_fields("127.0.0.1", &json!([]), &cache), expected, "{cache}");

@@ -92,8 +92,18 @@ pub(super) fn check_backends(
     listen_address: Option<&Address>,
     scope: &mut FieldScope<'_>,
 ) {
-    for (index, backend) in backends.iter().enumerate() {
-        let mut scope = scope.list_item("backends", index);
+    check_sources("backends", backends, listen_address, scope);
+}
+
+/// Like [`check_backends`], for a list in another `field`.
+pub(super) fn check_sources(
+    field: &str,
+    sources: &[WeightedSource],
+    listen_address: Option<&Address>,
+    scope: &mut FieldScope<'_>,
+) {
+    for (index, backend) in sources.iter().enumerate() {
+        let mut scope = scope.list_item(field, index);
         match &backend.source {
             BackendSource::Dns(dns) => match (dns.record, dns.port) {
                 (DnsRecordType::Addresses, 0) => {

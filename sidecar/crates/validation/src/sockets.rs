@@ -9,8 +9,10 @@ use crds::units::{Address, ListenAddress};
 use serde_json::Value;
 
 use super::{
-    KV_PEERS_DISPLAY_NAME, KV_STORE_DISPLAY_NAME, Problem, common::check_unique_name,
-    field_scope::FieldScope, listeners::ListenerSet,
+    KV_PEERS_DISPLAY_NAME, KV_STORE_DISPLAY_NAME, Problem,
+    common::check_unique_name,
+    field_scope::FieldScope,
+    listeners::{AnyListener, ListenerSet},
 };
 
 /// The field path and bind address of a listening socket.
@@ -75,7 +77,7 @@ fn collect_sockets<'a>(listeners: &ListenerSet<'a>) -> Vec<ListenerSocket<'a>> {
         is_udp: listener.is_udp(),
         has_per_pod_address: listener.is_captured,
     });
-    let kv_socket = |path: &str, name, listen_address, port| ListenerSocket {
+    let other_socket = |path: &str, name, listen_address, port| ListenerSocket {
         path: path.to_owned(),
         name,
         has_configured_name: false,
@@ -86,13 +88,24 @@ fn collect_sockets<'a>(listeners: &ListenerSet<'a>) -> Vec<ListenerSocket<'a>> {
     };
     let clients = listeners.kv.map(|store| {
         let port = if store.address.ip().is_some() { store.settings.port } else { 0 };
-        kv_socket("kv", KV_STORE_DISPLAY_NAME, store.address.clone(), port)
+        other_socket("kv", KV_STORE_DISPLAY_NAME, store.address.clone(), port)
     });
     let peers = listeners.kv.and_then(|store| store.peers.as_ref()).map(|peers| {
         let listen_address = peers.address.clone().unwrap_or(ListenAddress::Ip(Ipv4Addr::UNSPECIFIED.into()));
-        kv_socket("kv.peers", KV_PEERS_DISPLAY_NAME, listen_address, peers.port)
+        other_socket("kv.peers", KV_PEERS_DISPLAY_NAME, listen_address, peers.port)
     });
-    listener_sockets.chain(clients).chain(peers).collect()
+    let groups = listeners.iter_with_common_fields().filter_map(|(listener, view)| {
+        let AnyListener::Http(http) = listener else { return None };
+        let group = http.cache_group()?;
+        let listen_address = group.address.clone().unwrap_or(ListenAddress::Ip(Ipv4Addr::UNSPECIFIED.into()));
+        Some(other_socket(
+            &format!("{}.cache.group", view.field_path()),
+            view.name,
+            listen_address,
+            group.port,
+        ))
+    });
+    listener_sockets.chain(clients).chain(peers).chain(groups).collect()
 }
 
 /// Reports listeners that have no port and are not Unix sockets. Checks the raw value, so that listeners that

@@ -89,7 +89,11 @@ impl ConfiguredListeners {
             }
         }
         let closing = close.iter().filter_map(|old| running[*old].as_ref());
-        let handover = HandoverGuard::new(closing.map(|open| open.config().into()));
+        let handover = HandoverGuard::new(
+            closing
+                .flat_map(|open| [Some(open.config().into()), open.config().cache_group_endpoint()])
+                .flatten(),
+        );
         let mut failed = Vec::new();
         for new in open {
             match host.open(&desired[new], Binding::Bound) {
@@ -144,7 +148,11 @@ impl ConfiguredListeners {
 
     /// Returns the listeners to which tunnels can lead.
     pub(super) fn for_tunnels(&self) -> Vec<WrittenListener> {
-        self.running.iter().filter_map(RunningListener::for_tunnels).collect()
+        self.running
+            .iter()
+            .flat_map(|open| [open.for_tunnels(), open.cache_group_for_mesh()])
+            .flatten()
+            .collect()
     }
 
     /// Returns the names of listeners that are still waiting for their first backend discovery results.
@@ -284,6 +292,17 @@ impl RunningListener {
             feeder: self.listener.feeder()?,
             is_http,
             has_tls,
+            is_cache_group: false,
+        })
+    }
+
+    fn cache_group_for_mesh(&self) -> Option<WrittenListener> {
+        Some(WrittenListener {
+            endpoint: self.config().cache_group_endpoint()?,
+            feeder: self.listener.cache_group_feeder()?,
+            is_http: false,
+            has_tls: true,
+            is_cache_group: true,
         })
     }
 

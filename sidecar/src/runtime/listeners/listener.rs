@@ -28,6 +28,10 @@ pub(super) trait Listener: ListenerStatus + Send + Sync {
         None
     }
 
+    fn cache_group_feeder(&self) -> Option<ConnectionFeeder> {
+        None
+    }
+
     /// Stops accepting and lets in-flight work finish. Anything that remains after `timeout` is closed.
     fn drain(self: Box<Self>, timeout: Duration) -> BoxFuture<'static, ()>;
 }
@@ -78,8 +82,19 @@ impl ListenerHost {
         };
         Ok(match &prepared.parts {
             ListenerParts::Http(config, parts) => {
+                // Bind this first, so that a failure leaves the clients' socket to the previous listener.
+                let group = prepared
+                    .config
+                    .cache_group_endpoint()
+                    .map(|group| open_socket(&group.name, group.address))
+                    .transpose()?;
                 let socket = open_socket(&config.name, config.socket_address())?;
-                Box::new(http::Listener::start(socket, config, parts.clone(), workers, &metrics.http))
+                let mut listener =
+                    http::Listener::start(socket, config, parts.clone(), workers, &metrics.http);
+                if let Some(socket) = group {
+                    listener.serve_cache_group(socket, workers);
+                }
+                Box::new(listener)
             }
             ListenerParts::Tcp(config, parts) => {
                 let socket = open_socket(&config.name, config.socket_address())?;
@@ -103,6 +118,10 @@ impl ListenerHost {
 }
 
 impl Listener for http::Listener {
+    fn cache_group_feeder(&self) -> Option<ConnectionFeeder> {
+        self.cache_group_feeder()
+    }
+
     fn feeder(&self) -> Option<ConnectionFeeder> {
         Some(self.feeder())
     }

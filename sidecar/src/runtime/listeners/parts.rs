@@ -140,6 +140,11 @@ impl ListenerBuilder<'_> {
         if let Some(edge) = self.mesh_spec.and_then(|spec| spec.unsent_edge.clone()) {
             filters = filters.with_unsent_mesh_edge(edge);
         }
+        if let Some(group) = listener.cache_group() {
+            let members = (self.subscribe_to_sources)(endpoint, &group.members);
+            let joined = filters.join_cache_group(&listener.name, members, self.tls, previous);
+            ok_or_record(problems, "cache.group.certificate", joined);
+        }
         Some(http::ListenerResources {
             tls,
             filters: Arc::new(filters),

@@ -125,7 +125,7 @@ impl NetworkPolicySuggestion {
         let combinations = combinations.filter(|name| names::is_part_of_combined_policy(&own_name, name));
         let partners: BTreeSet<&str> = combinations.flat_map(names::split_combined_policy_name).collect();
         let others = policies.iter().filter(|other| partners.contains(other.name_any().as_str()));
-        let has_store = others.chain([policy]).any(|policy| policy.spec.kv.is_some());
+        let has_store = others.clone().chain([policy]).any(|policy| policy.spec.kv.is_some());
         let name = format!("{}-mesh", names::policy_object_name(&policy.name_any()));
         let selector = injected_pod_selector(policy, &partners);
         let listeners = policy.spec.listeners().filter(|listener| {
@@ -135,6 +135,9 @@ impl NetworkPolicySuggestion {
         });
         let mut ports = BTreeSet::from([ADMIN_PORT, MESH_TUNNEL_PORT]);
         ports.extend(listeners.map(|listener| listener.port).chain(has_store.then_some(KV_PEERS_PORT)));
+        ports.extend(
+            others.chain([policy]).flat_map(|policy| policy.spec.cache_group_ports()).map(|(_, port)| port),
+        );
         // No account has an empty name, so these are the ports that all accounts open.
         ports.extend(mesh.access.open_ports(namespace, ""));
         ports.extend(&mesh.skip_ports);

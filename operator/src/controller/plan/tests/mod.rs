@@ -200,6 +200,14 @@ fn kv_group_gets_peer_discovery_service() {
 }
 
 #[test]
+fn cache_service_names_are_valid_and_distinct() {
+    let policies = ["data", "data+mesh", "data+cluster/mesh", "cluster/data", "cluster/data+a.b"];
+    let names = std::collections::BTreeSet::from(policies.map(crate::inject::kv_group::cache_service_name));
+    assert!(names.len() == policies.len() && names.contains("sidecar-kv-data"), "{names:?}");
+    assert!(names.iter().all(|name| name.len() <= 63 && !name.contains(['.', '/', '+'])), "{names:?}");
+}
+
+#[test]
 fn grants_endpoints_without_endpoint_slice_api() {
     let index = Index::default();
     testing::add_service(&index, "a", "web", &[("", 80)]);

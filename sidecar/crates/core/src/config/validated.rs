@@ -13,12 +13,14 @@ use std::{
 use crds::{
     captured::CapturedPort,
     config::{
-        Acme, AwsCredentials, BackendSource, DnsBackend, Files, HttpListener, Identity, KvStore, Mesh,
-        PolicyReference, SidecarConfig, TcpListener, TcpTimeouts, Transport, UdpListener, WeightedSource,
+        Acme, AwsCredentials, BackendSource, CacheGroup, DnsBackend, Files, HttpListener, Identity, KvStore,
+        Mesh, PolicyReference, SidecarConfig, TcpListener, TcpTimeouts, Transport, UdpListener,
+        WeightedSource,
     },
     listener::ListenerView,
     units::{Address, ListenAddress},
 };
+use sidecar_net::{ListenerEndpoint, wildcard_address};
 
 use super::{KvSocket, Problem};
 
@@ -170,10 +172,14 @@ impl RuntimeConfig {
         self.listeners.iter().filter_map(ValidatedListener::acme)
     }
 
-    /// Returns the backend sources of all listeners and the key-value store's peers, including duplicates.
+    /// Returns the backend sources of all listeners, cache groups and key-value peers, including duplicates.
     pub fn backend_sources(&self) -> impl Iterator<Item = &BackendSource> {
         let listeners = self.listeners.iter().flat_map(ValidatedListener::backend_sources).flatten();
-        listeners.chain(self.kv.iter().flat_map(KvStore::peer_sources)).map(|weighted| &weighted.source)
+        let groups = self.listeners.iter().filter_map(ValidatedListener::cache_group);
+        listeners
+            .chain(groups.flat_map(|group| &group.members))
+            .chain(self.kv.iter().flat_map(KvStore::peer_sources))
+            .map(|weighted| &weighted.source)
     }
 }
 
@@ -205,12 +211,26 @@ impl ValidatedListener {
         is_udp(self) == is_udp(other) && self.socket_address().conflicts_with(&other.socket_address())
     }
 
-    /// Returns `true` if both have the same kind, name and address, so that one can be updated in place to
+    /// Returns `true` if both have the same kind, name and addresses, so that one can be updated in place to
     /// the other.
     pub fn can_update_in_place(&self, other: &Self) -> bool {
         discriminant(self) == discriminant(other)
             && self.name() == other.name()
             && self.socket_address() == other.socket_address()
+            && self.cache_group_endpoint() == other.cache_group_endpoint()
+    }
+
+    fn cache_group(&self) -> Option<&CacheGroup> {
+        let Self::Http(http) = self else { return None };
+        http.cache_group()
+    }
+
+    /// Returns the listener's second socket, which serves the members of its cache group.
+    pub fn cache_group_endpoint(&self) -> Option<ListenerEndpoint> {
+        let group = self.cache_group()?;
+        let address = group.address.clone().unwrap_or_else(|| ListenAddress::Ip(wildcard_address()));
+        let name = format!("{} cache group", self.name()).into();
+        Some(ListenerEndpoint { name, address: address.with_port(group.port), is_udp: false })
     }
 
     /// Returns the listener's ACME settings, if it uses ACME.
@@ -389,7 +409,7 @@ fn passthrough_listener(port: &CapturedPort, name: String, source: BackendSource
     }
 }
 
-impl From<&ValidatedListener> for sidecar_net::ListenerEndpoint {
+impl From<&ValidatedListener> for ListenerEndpoint {
     fn from(listener: &ValidatedListener) -> Self {
         Self {
             name: listener.name().into(),

@@ -15,6 +15,7 @@ mod deletion;
 mod form;
 mod forward;
 mod grants;
+pub(super) mod group;
 mod key;
 mod path;
 mod public;

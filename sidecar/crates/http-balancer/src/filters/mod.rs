@@ -26,15 +26,19 @@ use crds::config::{HttpListener, Tracing};
 use futures::future::LocalBoxFuture;
 use sidecar_auth::{AccessSnapshot, AuthMethod, Authenticator, CredentialStores, TokenCache};
 use sidecar_base::problem::{Problem, ok_or_record};
-use sidecar_core::telemetry::{
-    log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporters,
+use sidecar_core::{
+    discovery::BackendSetReceiver,
+    telemetry::{log_buffer::AccessLogBuffer, log_writer::AccessLogWriter, spans::SpanExporters},
 };
 use sidecar_http_types::{
     message::{ForwardedHeaderPolicy, RequestHead},
     peer::{DownstreamPeer, OriginalClient},
     reply::{LocalReply, Rejection},
 };
-use sidecar_net::{mesh::EdgeCounters, tls::TlsServer};
+use sidecar_net::{
+    mesh::EdgeCounters,
+    tls::{TlsServer, TlsStore},
+};
 
 pub(super) use self::authentication::{AuthorizedRequest, Reauthorization};
 use self::{
@@ -46,7 +50,7 @@ use self::{
     trace::TraceContext,
 };
 use super::{
-    cache::{CacheRegistry, HttpCacheLayer},
+    cache::{CacheRegistry, HttpCacheLayer, group::CacheGroup},
     retry::RetryPolicy,
     route::{ListenerRoutes, RequestMatcher, RoutingSnapshot},
     settings::ListenerSettings,
@@ -169,6 +173,7 @@ pub struct Filters {
     /// Requests that need no authentication.
     public_requests: Option<RequestMatcher>,
     cache: Option<Arc<HttpCacheLayer>>,
+    cache_group: Option<Arc<CacheGroup>>,
     signers: Option<SiteSigners>,
     /// The retry policy for requests that match no route.
     pub(super) retry: RetryPolicy,
@@ -246,10 +251,28 @@ impl Filters {
             authenticator,
             public_requests: public,
             cache: open_cache(config, fill_key, &services.caches, previous),
+            cache_group: None,
             unsent_mesh_edge: None,
             trusted_proxies: TrustedProxies::new(&config.settings.trusted_proxies),
             route_tables: route_tables.take(1 + MAX_PREVIOUS_ROUTE_TABLES).collect(),
         })
+    }
+
+    /// Lets the cache use its group. Fails if the group's certificate files are invalid.
+    pub fn join_cache_group(
+        &mut self,
+        listener: &str,
+        members: BackendSetReceiver,
+        tls: &TlsStore,
+        previous: Option<&Self>,
+    ) -> Result<(), Problem> {
+        let Some(cache) = &self.cache else { return Ok(()) };
+        self.cache_group =
+            match previous.and_then(Self::cache_group).filter(|group| Arc::ptr_eq(&group.cache, cache)) {
+                Some(unchanged) => Some(Arc::clone(unchanged)),
+                None => CacheGroup::new(listener, cache, members, tls)?.map(Arc::new),
+            };
+        Ok(())
     }
 
     /// Counts the requests that are not sent to any backend on `edge`.
@@ -287,6 +310,10 @@ impl Filters {
     /// Returns the response cache, if one is configured.
     pub(super) fn cache(&self) -> Option<&Arc<HttpCacheLayer>> {
         self.cache.as_ref()
+    }
+
+    pub(super) fn cache_group(&self) -> Option<&Arc<CacheGroup>> {
+        self.cache_group.as_ref()
     }
 
     pub(super) fn fill_key(&self) -> Option<&Arc<FillKey>> {

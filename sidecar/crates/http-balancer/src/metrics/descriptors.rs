@@ -76,6 +76,22 @@ crds::metrics! {
         "Body bytes served from the cache instead of a backend",
         "To see how much backend traffic the cache saves";
 
+    pub(crate) GROUP_READS: Counter = "sidecar_http_cache_group_reads", LISTENER_LABELS,
+        "Reads that another member of the cache group answered. That member counts them as hits or misses",
+        "To see that the group is in use: with N members, all but 1/N of the reads count here";
+
+    pub(crate) GROUP_BYTES: Counter = "sidecar_http_cache_group_received_bytes", LISTENER_LABELS,
+        "Body bytes received from other members of the cache group",
+        "For the traffic between the pods, which costs money across zones";
+
+    pub(crate) GROUP_FAILURES: Counter = "sidecar_http_cache_group_failures", LISTENER_LABELS,
+        "Number of times a member of the cache group was skipped for a while, because it failed or did not answer",
+        "When it keeps increasing: the group's port is blocked, or members lack CPU. The log has the cause";
+
+    pub(crate) GROUP_MEMBERS: Gauge = "sidecar_http_cache_group_members", LISTENER_LABELS,
+        "Members of the cache group, including this sidecar, except those whose last request failed",
+        "When the hit rate is low: it should equal the number of pods";
+
     pub(crate) FILL_KEY_REJECTIONS: Counter = "sidecar_http_cache_fill_key_rejections", LISTENER_LABELS,
         "Requests signed with the key in `cache.fill` that a backend rejected",
         "When it increases: the key has the wrong region or may not read a bucket, so partial hits save less";

@@ -110,6 +110,10 @@ pub(crate) struct CacheCounters {
     pub(crate) results: [AtomicU64; CacheResult::ALL.len()],
     /// Body bytes served from the cache.
     pub(crate) bytes_served: AtomicU64,
+    /// Reads that another member of the group answered.
+    pub(crate) group_reads: AtomicU64,
+    pub(crate) group_bytes: AtomicU64,
+    pub(crate) group_failures: AtomicU64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,6 +21,7 @@ use sidecar_http_types::{message::GrpcStatus, reply::RejectionCause};
 use tokio::sync::watch;
 
 use crate::{
+    cache::group::CacheGroup,
     filters::{Filters, sidekick_page},
     metrics::{
         BackendCounters, CacheResult, FailedHandshakes, HandshakeKind, LimitViolationReporter, MirrorResult,
@@ -101,6 +102,7 @@ impl ListenerSeries for ListenerMetrics {
         encode_listener_counters(encoder, listeners)?;
         encode_sites(encoder, &pickers)?;
         encode_caches(encoder, listeners)?;
+        encode_cache_groups(encoder, listeners)?;
         encode_load(encoder, listeners)
     }
 }
@@ -277,6 +279,25 @@ fn encode_caches(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerM
     encode_family(encoder, &descriptors::FILL_KEY_REJECTIONS, rejections)
 }
 
+fn encode_cache_groups(
+    encoder: &mut DescriptorEncoder<'_>,
+    listeners: &[Arc<ListenerMetrics>],
+) -> fmt::Result {
+    let mut encode = |metric, value: fn(&CacheGroup) -> u64| {
+        let series = listeners.iter().filter_map(|listener| {
+            let count = value(listener.filters.borrow().cache_group()?);
+            Some(([("listener", &*listener.name)], MetricValue::Count(count)))
+        });
+        encode_family(encoder, metric, series)
+    };
+    encode(&descriptors::GROUP_READS, |group| group.cache.counters.group_reads.load(Ordering::Relaxed))?;
+    encode(&descriptors::GROUP_BYTES, |group| group.cache.counters.group_bytes.load(Ordering::Relaxed))?;
+    encode(&descriptors::GROUP_FAILURES, |group| {
+        group.cache.counters.group_failures.load(Ordering::Relaxed)
+    })?;
+    encode(&descriptors::GROUP_MEMBERS, |group| group.usable_member_count() as u64)
+}
+
 fn encode_load(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerMetrics>]) -> fmt::Result {
     encode_by_listener(encoder, &descriptors::CONNECTIONS, listeners, |listener| {
         listener.sum(|worker| worker.open_connections.load(Ordering::Relaxed) as u64)
@@ -315,6 +336,10 @@ pub fn metric_groups() -> [MetricGroup; 5] {
                 &descriptors::REQUEST_DURATION,
                 &descriptors::CACHE_REQUESTS,
                 &descriptors::CACHE_BYTES,
+                &descriptors::GROUP_READS,
+                &descriptors::GROUP_BYTES,
+                &descriptors::GROUP_FAILURES,
+                &descriptors::GROUP_MEMBERS,
                 &descriptors::FILL_KEY_REJECTIONS,
             ],
         },

@@ -5,6 +5,7 @@
 //! twice. All deadlines of a connection share one timer. Buffers are held only while they contain data.
 
 mod accept;
+mod cache_group;
 mod connection;
 mod grpc_end;
 mod http1;

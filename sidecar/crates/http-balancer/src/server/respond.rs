@@ -279,7 +279,10 @@ impl<'a> RequestHandler<'a> {
         let ServerConnection { downstream, pinned_backend: pinned, .. } = &mut *self.connection;
         match cached {
             None => forward(upstream, downstream, pinned.take(), upload, upstream_request, response).await,
-            Some(cached) => {
+            Some((cache, request)) => {
+                // Another member would not know the route's own retries.
+                let has_own_retries = *upstream_request.retry_policy != self.filters.retry;
+                let group = self.worker.group_client().filter(|_| !has_own_retries);
                 Box::pin(cache::forward(
                     upstream,
                     downstream,
@@ -287,7 +290,7 @@ impl<'a> RequestHandler<'a> {
                     upload,
                     *upstream_request,
                     response,
-                    cached,
+                    (cache, group, request),
                 ))
                 .await
             }

@@ -24,6 +24,7 @@ use slab::Slab;
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
+    cache::group::GroupClient,
     filters::{FilterState, Filters, HeaderChanges},
     metrics::{BackendCounters, FailedHandshakes, LimitViolationReporter, WorkerCounters},
     settings::ListenerSettings,
@@ -45,9 +46,17 @@ pub(super) type SharedTlsConfig = Arc<ArcSwapOption<TlsServer>>;
 /// contention on the `Arc`.
 pub(super) type WorkerFilters = Rc<Arc<Filters>>;
 
+/// The connections that a worker serves.
+#[derive(Clone, Copy)]
+pub(super) enum WorkerRole {
+    Clients,
+    CacheGroup,
+}
+
 /// The channels and shared state that a listener hands to each worker.
 pub(super) struct WorkerHandles {
     pub(super) listener: Arc<str>,
+    pub(super) role: WorkerRole,
     pub(super) incoming: WorkerQueue,
     pub(super) picker: watch::Receiver<Arc<BackendPicker<BackendCounters>>>,
     pub(super) filters: watch::Receiver<Arc<Filters>>,
@@ -67,6 +76,7 @@ pub(super) struct HttpWorker {
     /// Per-worker state of the filters.
     pub(super) filter_state: FilterState,
     filters: RefCell<WorkerFilters>,
+    group_client: RefCell<Option<Rc<GroupClient>>>,
     draining: Cell<bool>,
     /// Closes connections whose client certificate is no longer accepted.
     pub(super) client_cert_authorizations: Rc<ClientAuthRegistry>,
@@ -135,6 +145,7 @@ impl HttpWorker {
             access_snapshot: RefCell::new(filters.access_snapshot()),
             auth_generation: Cell::new(0),
             mesh_rule_changes: RefCell::default(),
+            group_client: RefCell::new(filters.cache_group().map(GroupClient::new)),
             filters: RefCell::new(Rc::new(filters)),
             draining: Cell::new(false),
             tls: Arc::clone(&handles.tls),
@@ -202,12 +213,17 @@ impl HttpWorker {
     /// Installs new filters for subsequent requests.
     pub(super) fn replace_filters(&self, filters: Arc<Filters>) {
         self.filter_state.reset();
+        self.group_client.replace(filters.cache_group().map(GroupClient::new));
         self.filters.replace(Rc::new(filters));
         self.reauthorize_if_auth_changed();
     }
 
     pub(super) fn filters(&self) -> WorkerFilters {
         Rc::clone(&self.filters.borrow())
+    }
+
+    pub(super) fn group_client(&self) -> Option<Rc<GroupClient>> {
+        self.group_client.borrow().clone()
     }
 
     pub(super) fn listener_name(&self) -> &Arc<str> {

@@ -1,10 +1,6 @@
 //! A worker's main loop for one listener: serves accepted connections and applies configuration changes.
 
-use std::{
-    rc::Rc,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{rc::Rc, sync::atomic::Ordering, time::Duration};
 
 use tokio::{
     task::{JoinSet, spawn_local},
@@ -14,8 +10,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
 use super::{
-    accept,
-    worker::{HttpWorker, WorkerHandles},
+    accept, cache_group,
+    worker::{HttpWorker, WorkerHandles, WorkerRole},
 };
 
 /// Interval for evicting idle backend connections and checking for credential changes.
@@ -28,9 +24,12 @@ pub(super) async fn run(mut handles: WorkerHandles) {
     worker.upstream.update(handles.picker.borrow_and_update().clone());
     let _reclaim_task =
         AbortOnDropHandle::new(spawn_local(Rc::clone(&worker.upstream).close_idle_connections_on_demand()));
-    let tls = Arc::clone(&worker.tls);
-    let enforcer =
-        Rc::clone(&worker.client_cert_authorizations).enforce(move || tls.load().as_ref()?.client_policy());
+    let enforced = Rc::clone(&worker);
+    let role = handles.role;
+    let enforcer = Rc::clone(&worker.client_cert_authorizations).enforce(move || match role {
+        WorkerRole::Clients => enforced.tls()?.client_policy(),
+        WorkerRole::CacheGroup => Some(enforced.filters().cache_group()?.tls.client_policy()),
+    });
     let _enforcer_task = AbortOnDropHandle::new(spawn_local(enforcer));
     let mut connections = JoinSet::new();
     let mut sweep = interval(SWEEP_INTERVAL);
@@ -64,7 +63,13 @@ pub(super) async fn run(mut handles: WorkerHandles) {
                 Some(accepted) => {
                     worker.counters.open_connections.fetch_add(1, Ordering::Relaxed);
                     let span = accepted.span(worker.listener_name());
-                    connections.spawn_local(accept::serve(Rc::clone(&worker), accepted).instrument(span));
+                    let worker = Rc::clone(&worker);
+                    match role {
+                        WorkerRole::Clients => connections.spawn_local(accept::serve(worker, accepted).instrument(span)),
+                        WorkerRole::CacheGroup => {
+                            connections.spawn_local(cache_group::serve(worker, accepted).instrument(span))
+                        }
+                    };
                 }
                 None => accepting = false,
             },
@@ -73,6 +78,7 @@ pub(super) async fn run(mut handles: WorkerHandles) {
             }
             _ = sweep.tick() => {
                 worker.upstream.evict_idle(worker.settings().timeouts.keep_alive);
+                worker.group_client().inspect(|client| client.evict_idle());
                 worker.reauthorize_if_auth_changed();
                 worker.filter_state.flush();
             }

@@ -4,6 +4,7 @@ use std::{
     fmt,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -34,6 +35,18 @@ pub(crate) struct UpstreamExchange {
 enum ResponseSource {
     Backend(SelectedBackend),
     Cache(Arc<CacheCounters>),
+    RemoteCache(Box<dyn RemoteCache>),
+}
+
+/// Another sidecar's cache, while it sends a response.
+pub(crate) trait RemoteCache {
+    /// Ready if the body has stalled at `received` bytes, and the sidecar answers nothing else either.
+    fn poll_hung(&mut self, context: &mut Context<'_>, received: u64) -> Poll<()>;
+
+    fn record_body_bytes(&self, count: u64);
+
+    /// Takes back the connection after a complete response.
+    fn release(&self, stream: BufferedStream);
 }
 
 /// The backend that a request was sent to.
@@ -63,6 +76,17 @@ impl UpstreamExchange {
     /// Creates an exchange whose response body is only partly cached.
     pub(crate) fn from_plan(plan: BodyPlan<Self>, counters: &Arc<CacheCounters>) -> Self {
         Self { plan: Some(Box::new(plan)), ..Self::from_cache(CachedBodyStream::Buffered(None), counters) }
+    }
+
+    pub(crate) fn from_remote_cache(stream: BufferedStream, cache: impl RemoteCache + 'static) -> Self {
+        let source = ResponseSource::RemoteCache(Box::new(cache));
+        Self { connection: UpstreamConnection::unpooled(stream), source, body_tap: None, plan: None }
+    }
+
+    /// See [`RemoteCache::poll_hung`]. Other sources are left to the idle timeout.
+    pub(crate) fn poll_hung(&mut self, context: &mut Context<'_>, received: u64) -> Poll<()> {
+        let ResponseSource::RemoteCache(cache) = &mut self.source else { return Poll::Pending };
+        cache.poll_hung(context, received)
     }
 
     pub(crate) fn take_plan(&mut self) -> Option<Box<BodyPlan<Self>>> {
@@ -95,7 +119,7 @@ impl UpstreamExchange {
     fn selected_backend(&self) -> Option<&SelectedBackend> {
         match &self.source {
             ResponseSource::Backend(selected) => Some(selected),
-            ResponseSource::Cache(_) => None,
+            ResponseSource::Cache(_) | ResponseSource::RemoteCache(_) => None,
         }
     }
 
@@ -155,6 +179,7 @@ impl UpstreamExchange {
     pub(crate) fn record_body_bytes(&self, upload: &RequestUpload, received: u64) {
         let counters = match &self.source {
             ResponseSource::Backend(selected) => &selected.inflight_guard.backend().metrics,
+            ResponseSource::RemoteCache(cache) => return cache.record_body_bytes(received),
             ResponseSource::Cache(counters) => {
                 counters.bytes_served.fetch_add(received, Ordering::Relaxed);
                 return;
@@ -172,6 +197,10 @@ impl UpstreamExchange {
     /// returned to the caller instead.
     pub(crate) fn finish(self, reusable: bool) -> Option<Box<PinnedConnection>> {
         self.report_completion();
+        if reusable && let ResponseSource::RemoteCache(cache) = &self.source {
+            cache.release(self.connection.stream);
+            return None;
+        }
         let Self {
             connection,
             source: ResponseSource::Backend(SelectedBackend { pool, inflight_guard, sent_at, .. }),
@@ -208,6 +237,7 @@ impl fmt::Display for UpstreamExchange {
         match &self.source {
             ResponseSource::Backend(selected) => selected.inflight_guard.backend().address.fmt(f),
             ResponseSource::Cache(_) => f.write_str("the cache"),
+            ResponseSource::RemoteCache(_) => f.write_str("the cache group"),
         }
     }
 }

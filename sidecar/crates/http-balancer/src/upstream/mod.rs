@@ -35,12 +35,13 @@ use sidecar_net::HopChain;
 
 use self::pool::{ConnectionPool, PoolContext};
 pub(super) use self::{
-    attempt::ProgressTracker,
+    attempt::{Attempt, AttemptError, ProgressTracker},
     body_plan::{BodyPart, BodyPlan, PartSource, SpanSource},
-    exchange::UpstreamExchange,
+    exchange::{RemoteCache, UpstreamExchange},
     forward::{ForwardError, ResumeContext, UpstreamRequest, forward},
     pinned::PinnedConnection,
     resume::{ResumePlan, body_range, can_use_if_match},
+    slow_response::SlowResponseAction,
 };
 use super::{
     metrics::{BackendCounters, LimitViolationReporter, ProtectiveLimit},

@@ -74,6 +74,10 @@ async fn open(
     if ip != local.ip() && (ip.is_loopback() || ip.is_unspecified() || !is_local_address(ip)) {
         return Err(io::Error::other(format!("{ip} is not an address of this pod")));
     }
+    if let Some(group) = written_listener(state, destination).filter(|listener| listener.is_cache_group) {
+        drop(group.feeder.feed(AcceptedConnection::from_registered(Socket::Tcp(socket), permit)).await);
+        return Ok(None);
+    }
     let keeps_source = source.ip() != ip && is_routable(source.ip()) && state.keeps_caller_address();
     let addresses = CallAddresses { source, destination, keeps_source };
     match destination.port() == local.port() {

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use crds::{
     mesh::MeshCapture,
-    names::{ADMIN_PORT, KV_PEERS_PORT, MESH_TUNNEL_PORT},
+    names::{ADMIN_PORT, CACHE_GROUP_PORT, KV_PEERS_PORT, MESH_TUNNEL_PORT},
     settings::MeshDefault,
     units::CallerPattern,
 };
@@ -134,14 +134,19 @@ impl SideCheck<'_> {
         }
         match self.side {
             Side::Ingress => {
-                rule.lists_port_besides(&[ADMIN_PORT, KV_PEERS_PORT])
+                rule.lists_port_besides(&[ADMIN_PORT, CACHE_GROUP_PORT, KV_PEERS_PORT])
                     && (lacks_same_port(self.pod) || peers.into_iter().any(SurveyedPod::has_old_capture))
             }
             Side::Egress => {
-                rule.lists_port_besides(&[ADMIN_PORT, KV_PEERS_PORT, DNS_PORT, self.issuer.port()])
-                    && (lacks_same_port(self.pod) && peers.is_empty()
-                        || self.pod.has_old_capture()
-                        || peers.into_iter().any(lacks_same_port))
+                rule.lists_port_besides(&[
+                    ADMIN_PORT,
+                    CACHE_GROUP_PORT,
+                    KV_PEERS_PORT,
+                    DNS_PORT,
+                    self.issuer.port(),
+                ]) && (lacks_same_port(self.pod) && peers.is_empty()
+                    || self.pod.has_old_capture()
+                    || peers.into_iter().any(lacks_same_port))
             }
         }
     }

@@ -75,6 +75,14 @@ impl CacheForwarder<'_> {
         {
             pending = self.find_revalidatable();
         }
+        if pending.is_none()
+            && let Some(group) = self.group.take()
+        {
+            if let Some(exchange) = Box::pin(self.fetch_from_group(&group, requested)).await? {
+                return Ok(exchange);
+            }
+            pending = self.find_revalidatable();
+        }
         let mut leader_guard = None;
         if pending.is_none() && self.storage.serves_fills_at_once() {
             match cache.pending_misses.join(self.primary_key, requested) {

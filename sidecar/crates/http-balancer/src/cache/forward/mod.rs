@@ -2,10 +2,12 @@
 //!
 //! A read is [served](serve) without the origin if the object is fresh and public, or if the caller has a
 //! grant. Otherwise it is [fetched](fetch): as a conditional request if its bytes are cached, in
-//! [parts](partial) if some are, and unchanged if none are.
+//! [parts](partial) if some are, and unchanged if none are. In the last two cases, another member of the
+//! [group] may do that instead.
 
 mod access_probe;
 mod fetch;
+mod group;
 mod partial;
 mod serve;
 mod write;
@@ -19,8 +21,8 @@ use sidecar_http_types::{
 use sidecar_s3_cache::CacheKey;
 
 use super::{
-    CacheRequest, HttpCacheLayer, control::CacheControl, grants::GrantTicket, range_readers::ReaderId,
-    record::ObjectRecord, storage::Storage, vary::BackendsSalt,
+    CacheRequest, HttpCacheLayer, control::CacheControl, grants::GrantTicket, group::GroupClient,
+    range_readers::ReaderId, record::ObjectRecord, storage::Storage, vary::BackendsSalt,
 };
 use crate::{
     downstream::Downstream,
@@ -36,7 +38,7 @@ pub(crate) async fn forward(
     upload: &mut RequestUpload,
     upstream_request: UpstreamRequest<'_>,
     response: &mut ResponseHead,
-    (cache, request): (&Arc<HttpCacheLayer>, CacheRequest),
+    (cache, group, request): (&Arc<HttpCacheLayer>, Option<Rc<GroupClient>>, CacheRequest),
 ) -> Result<UpstreamExchange, ForwardError> {
     let mut forwarder = CacheForwarder {
         upstream,
@@ -46,6 +48,7 @@ pub(crate) async fn forward(
         upstream_request,
         response,
         cache,
+        group,
         storage: &cache.storage,
         primary_key: request.key,
         key: request.key,
@@ -81,6 +84,8 @@ struct CacheForwarder<'a> {
     upstream_request: UpstreamRequest<'a>,
     response: &'a mut ResponseHead,
     cache: &'a HttpCacheLayer,
+    /// `None` for a read that comes from the group, so that it is never passed on again.
+    group: Option<Rc<GroupClient>>,
     storage: &'a Arc<Storage>,
     /// The key of the request's URL, under which its first `Vary` variant is stored.
     primary_key: CacheKey,

@@ -126,6 +126,10 @@ impl Storage {
         self.disk().is_some()
     }
 
+    pub(super) fn has_working_disk(&self) -> bool {
+        self.disk().is_some_and(DiskCache::are_reads_enabled)
+    }
+
     /// Returns the bucket tier once it is open.
     fn bucket(&self) -> Option<&Arc<Cache>> {
         self.bucket.as_ref()?.get()

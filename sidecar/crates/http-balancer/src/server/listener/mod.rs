@@ -11,12 +11,12 @@ use sidecar_core::balance::{
     BackendList, Balancer, BalancerConfig, HealthCheckCallback, HealthCheckEvent, HealthChecks,
     ListenerStatus, RetryBudget, SiteInput,
 };
-use sidecar_net::{ConnectionFeeder, ListenSocket, WorkerQueue, Workers, tls::TlsServer};
+use sidecar_net::{ConnectionFeeder, ListenSocket, Worker, WorkerQueue, Workers, tls::TlsServer};
 use tokio::{sync::watch, task::spawn_local};
 
 use super::{
     metrics::{HttpMetrics, ListenerMetrics},
-    worker::{SharedTlsConfig, WorkerHandles},
+    worker::{SharedTlsConfig, WorkerHandles, WorkerRole},
     worker_loop,
 };
 use crate::{
@@ -25,6 +25,9 @@ use crate::{
     route::ListenerRoutes,
     settings::ListenerSettings,
 };
+
+/// Members resume their reads from the origin, so they must not delay this pod's exit.
+const CACHE_GROUP_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The runtime resources that a listener needs besides its configuration.
 #[derive(Clone, Default)]
@@ -40,6 +43,9 @@ pub struct ListenerResources {
 /// [`Listener::drain`] lets requests finish.
 pub struct Listener {
     socket: ListenSocket,
+    /// The members' requests have their own counters, because the pods that they come from already count them.
+    cache_group: Option<(ListenSocket, Arc<WorkerCounters>)>,
+    retry_budget: Arc<RetryBudget>,
     balancer: Balancer<BackendCounters>,
     metrics: Arc<ListenerMetrics>,
     tls: SharedTlsConfig,
@@ -74,25 +80,60 @@ impl Listener {
         });
         metrics.add(&listener_metrics);
 
-        let budget = Arc::new(RetryBudget::new(Instant::now()));
-        let tls = Arc::new(ArcSwapOption::new(tls));
-        let settings = Arc::new(ArcSwap::from_pointee(ListenerSettings::from(config)));
-        for ((worker, incoming), counters) in workers.iter().zip(queues).zip(&listener_metrics.workers) {
-            let input = WorkerHandles {
-                listener: Arc::clone(socket.name()),
-                incoming,
-                picker: balancer.picker(),
-                filters: filters.subscribe(),
-                retry_budget: Arc::clone(&budget),
-                counters: Arc::clone(counters),
-                failed_handshakes: Arc::clone(&listener_metrics.failed_handshakes),
-                limit_violations: Arc::clone(&listener_metrics.limit_violations),
-                tls: Arc::clone(&tls),
-                settings: Arc::clone(&settings),
-            };
-            worker.run(move || drop(spawn_local(worker_loop::run(input))));
+        let listener = Self {
+            socket,
+            cache_group: None,
+            retry_budget: Arc::new(RetryBudget::new(Instant::now())),
+            balancer,
+            metrics: listener_metrics,
+            tls: Arc::new(ArcSwapOption::new(tls)),
+            settings: Arc::new(ArcSwap::from_pointee(ListenerSettings::from(config))),
+            filters,
+        };
+        for ((worker, incoming), counters) in workers.iter().zip(queues).zip(&listener.metrics.workers) {
+            listener.spawn_worker(worker, WorkerRole::Clients, incoming, counters);
         }
-        Self { socket, balancer, metrics: listener_metrics, tls, settings, filters }
+        listener
+    }
+
+    /// Starts serving the members of the listener's cache group on a second socket.
+    pub fn serve_cache_group(
+        &mut self,
+        (socket, queues): (ListenSocket, Vec<WorkerQueue>),
+        workers: &Workers,
+    ) {
+        let counters = Arc::default();
+        for (worker, incoming) in workers.worker_handles().iter().zip(queues) {
+            self.spawn_worker(worker, WorkerRole::CacheGroup, incoming, &counters);
+        }
+        self.cache_group = Some((socket, counters));
+    }
+
+    fn spawn_worker(
+        &self,
+        worker: &Worker,
+        role: WorkerRole,
+        incoming: WorkerQueue,
+        counters: &Arc<WorkerCounters>,
+    ) {
+        let handles = WorkerHandles {
+            listener: Arc::clone(self.socket.name()),
+            role,
+            incoming,
+            picker: self.balancer.picker(),
+            filters: self.filters.subscribe(),
+            retry_budget: Arc::clone(&self.retry_budget),
+            counters: Arc::clone(counters),
+            failed_handshakes: Arc::clone(&self.metrics.failed_handshakes),
+            limit_violations: Arc::clone(&self.metrics.limit_violations),
+            tls: Arc::clone(&self.tls),
+            settings: Arc::clone(&self.settings),
+        };
+        worker.run(move || drop(spawn_local(worker_loop::run(handles))));
+    }
+
+    pub fn cache_group_feeder(&self) -> Option<ConnectionFeeder> {
+        self.cache_group.as_ref().map(|(socket, _)| socket.feeder())
     }
 
     pub fn feeder(&self) -> ConnectionFeeder {
@@ -144,7 +185,13 @@ impl Listener {
         let threads = &self.metrics.workers;
         let connections =
             || threads.iter().map(|worker| worker.open_connections.load(Ordering::Relaxed)).sum();
-        self.socket.drain(timeout, connections).await;
+        let group = async {
+            if let Some((socket, counters)) = self.cache_group {
+                let connections = || counters.open_connections.load(Ordering::Relaxed);
+                socket.drain(timeout.min(CACHE_GROUP_DRAIN_TIMEOUT), connections).await;
+            }
+        };
+        tokio::join!(self.socket.drain(timeout, connections), group);
     }
 }
 
@@ -161,6 +208,7 @@ impl ListenerStatus for Listener {
         let filters = self.filters.borrow();
         let mut problems: Vec<_> = filters.routes().into_iter().flat_map(ListenerRoutes::problems).collect();
         problems.extend(filters.fill_key().and_then(|key| key.problem()));
+        problems.extend(filters.cache_group().and_then(|group| group.problem()));
         problems
     }
 

@@ -240,6 +240,11 @@ async fn transfer_bodies(
         if poll_client_abort(client, context, upload, download).is_ready() {
             return disconnected();
         }
+        if !download.is_blocked_on_sink(&client.stream)
+            && exchange.poll_hung(context, download.bytes_received()).is_ready()
+        {
+            return Poll::Ready(Err(PumpError::Source(io::ErrorKind::TimedOut.into())));
+        }
         let transferred = download.bytes_sent() + upload.bytes_sent();
         ready!(poll_timeout(client, context, &mut progress, transferred, Some(&exchange.connection.stream)));
         if let Some(total) = client.deadlines.expired_total_timeout() {

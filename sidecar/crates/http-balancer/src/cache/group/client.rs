@@ -1,0 +1,246 @@
+//! One worker's connections to the other members. It finds the member for a read, and notices when one hangs.
+
+use std::{
+    cell::RefCell,
+    collections::VecDeque,
+    future::poll_fn,
+    io,
+    pin::pin,
+    rc::Rc,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures::{
+    FutureExt,
+    future::{LocalBoxFuture, join_all},
+};
+use sidecar_http_types::message::{RequestHead, ResponseHead};
+use sidecar_net::buffer::SMALL_BUFFER_SIZE;
+use tokio::{
+    task::spawn_local,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    CacheGroup,
+    members::{Availability, Member},
+    protocol::{Lookup, MemberError, Reply},
+};
+use crate::{stream::BufferedStream, upstream::RemoteCache};
+
+/// How many more members are asked for bytes that their owner lacks. Bytes never move, so this keeps them in use
+/// while the group grows to several times its size.
+const EARLIER_OWNERS: usize = 7;
+/// A timeout is counted in steps, so that a pause of this sidecar, such as CPU throttling, uses up only one.
+const TIMEOUT_STEPS: u32 = 10;
+const MAX_IDLE_CONNECTIONS: usize = 256;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
+
+pub(crate) struct GroupClient {
+    pub(in crate::cache) group: Arc<CacheGroup>,
+    /// Oldest first.
+    idle: RefCell<VecDeque<IdleConnection>>,
+}
+
+struct IdleConnection {
+    member: Arc<Member>,
+    stream: BufferedStream,
+    since: Instant,
+}
+
+/// Watches a member while it sends a body.
+pub(in crate::cache) struct MemberResponse {
+    client: Rc<GroupClient>,
+    member: Arc<Member>,
+    /// The number of bytes at which the body last paused, and the check that started then.
+    pause: Option<(u64, LocalBoxFuture<'static, ()>)>,
+}
+
+impl GroupClient {
+    pub(crate) fn new(group: &Arc<CacheGroup>) -> Rc<Self> {
+        Rc::new(Self { group: Arc::clone(group), idle: RefCell::default() })
+    }
+
+    /// Returns the member that should do a read and a connection to it, unless that is this sidecar.
+    pub(in crate::cache) async fn connect_to_holder(
+        self: &Rc<Self>,
+        lookup: Lookup,
+    ) -> Option<(Arc<Member>, BufferedStream)> {
+        self.group.members.wait_until_joined().await;
+        let member = self.find_holder(lookup).await.filter(|member| !member.is_local)?;
+        let stream = match self.checkout(&member) {
+            Some(stream) => stream,
+            None => self.supervise(&member, self.connect(&member)).await?,
+        };
+        Some((member, stream))
+    }
+
+    /// Returns the first member that has the bytes, or else the first that is willing to store them.
+    async fn find_holder(self: &Rc<Self>, lookup: Lookup) -> Option<Arc<Member>> {
+        let ranked = self.group.members.rank(lookup.placement_hash());
+        let mut candidates = ranked.into_iter().filter(|member| self.is_usable(member));
+        let mut willing = None;
+        for count in [1, EARLIER_OWNERS] {
+            let members: Vec<_> = candidates.by_ref().take(count).collect();
+            let replies = join_all(members.iter().map(|member| self.ask(member, lookup))).await;
+            for (member, reply) in members.into_iter().zip(replies) {
+                match reply {
+                    Some(Reply::Held) => return Some(member),
+                    Some(Reply::NotHeld) => willing = willing.or(Some(member)),
+                    _ => {}
+                }
+            }
+        }
+        willing
+    }
+
+    fn is_usable(self: &Rc<Self>, member: &Arc<Member>) -> bool {
+        let availability = member.check_availability();
+        if availability == Availability::NeedsProbe {
+            let client = Rc::clone(self);
+            let member = Arc::clone(member);
+            spawn_local(async move { client.ask(&member, Lookup::PING).await });
+        }
+        availability == Availability::Usable
+    }
+
+    /// Resolves once a member fails a ping. That tells a hung member from one that waits for a slow origin.
+    pub(in crate::cache) async fn wait_until_hung(&self, member: &Arc<Member>) {
+        loop {
+            let half = self.group.timeout() / 2;
+            // The jitter lets one ping serve all reads that paused together.
+            let started_at = Instant::now();
+            sleep(half + half.mul_f64(fastrand::f64())).await;
+            if !member.has_answered_since(started_at) && self.ask(member, Lookup::PING).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Returns `None` if the member has failed.
+    async fn ask(&self, member: &Arc<Member>, lookup: Lookup) -> Option<Reply> {
+        if member.is_local {
+            return Some(self.group.answer(lookup).await);
+        }
+        let asking = async {
+            // The member may just have closed an idle connection.
+            if let Some(stream) = self.checkout(member)
+                && let Ok(reply) = self.send_lookup(member, stream, lookup).await
+            {
+                return Ok(reply);
+            }
+            self.send_lookup(member, self.connect(member).await?, lookup).await
+        };
+        self.supervise(member, asking).await.inspect(|_| member.record_answer())
+    }
+
+    /// Limits the time of a request to a member, and records its failure.
+    async fn supervise<T>(
+        &self,
+        member: &Member,
+        request: impl Future<Output = Result<T, MemberError>>,
+    ) -> Option<T> {
+        // One of the cache's timeouts is for a handshake, and one for the reply.
+        let step = self.group.timeout() * 2 / TIMEOUT_STEPS;
+        let mut request = pin!(request);
+        let mut result = Err(MemberError::TimedOut);
+        for _ in 0..TIMEOUT_STEPS {
+            if let Ok(finished) = timeout(step, &mut request).await {
+                result = finished;
+                break;
+            }
+        }
+        result.inspect_err(|error| self.group.record_failure(member, error)).ok()
+    }
+
+    async fn connect(&self, member: &Member) -> Result<BufferedStream, MemberError> {
+        let stream = Box::pin(self.group.tls.connect(member.address)).await?;
+        Ok(BufferedStream::new(stream.into()))
+    }
+
+    async fn send_lookup(
+        &self,
+        member: &Arc<Member>,
+        mut stream: BufferedStream,
+        lookup: Lookup,
+    ) -> Result<Reply, MemberError> {
+        let invalid =
+            || MemberError::Failed("invalid reply; check that the port belongs to a cache group".to_owned());
+        stream.output.buffer_mut().extend_from_slice(lookup.serialize(&self.group.id).as_bytes());
+        poll_fn(|context| stream.poll_send(context, &[])).await?;
+        let mut response = ResponseHead::default();
+        let length = loop {
+            if poll_fn(|context| stream.poll_fill(context, SMALL_BUFFER_SIZE, SMALL_BUFFER_SIZE)).await? == 0
+            {
+                return Err(io::Error::from(io::ErrorKind::ConnectionReset).into());
+            }
+            if let Some(length) =
+                response.parse(stream.input(), &RequestHead::default()).map_err(|_| invalid())?
+            {
+                break length;
+            }
+        };
+        stream.consume(length);
+        let reply = Reply::parse(&response).ok_or_else(invalid)?;
+        if reply == Reply::OtherGroup {
+            return Err(MemberError::OtherGroup);
+        }
+        if response.keep_alive {
+            self.checkin(member, stream);
+        }
+        Ok(reply)
+    }
+
+    fn checkout(&self, member: &Arc<Member>) -> Option<BufferedStream> {
+        let mut idle = self.idle.borrow_mut();
+        loop {
+            let index = idle.iter().rposition(|connection| Arc::ptr_eq(&connection.member, member))?;
+            let mut stream = idle.remove(index)?.stream;
+            if stream.is_idle_and_open() {
+                return Some(stream);
+            }
+        }
+    }
+
+    fn checkin(&self, member: &Arc<Member>, stream: BufferedStream) {
+        let mut idle = self.idle.borrow_mut();
+        if idle.len() == MAX_IDLE_CONNECTIONS {
+            idle.pop_front();
+        }
+        idle.push_back(IdleConnection { member: Arc::clone(member), stream, since: Instant::now() });
+    }
+
+    pub(crate) fn evict_idle(&self) {
+        self.idle
+            .borrow_mut()
+            .retain_mut(|idle| idle.since.elapsed() < IDLE_TIMEOUT && idle.stream.is_idle_and_open());
+    }
+}
+
+impl MemberResponse {
+    pub(in crate::cache) fn new(client: &Rc<GroupClient>, member: Arc<Member>) -> Self {
+        Self { client: Rc::clone(client), member, pause: None }
+    }
+}
+
+impl RemoteCache for MemberResponse {
+    fn poll_hung(&mut self, context: &mut Context<'_>, received: u64) -> Poll<()> {
+        self.pause.take_if(|(paused_at, _)| *paused_at != received);
+        let (_, check) = self.pause.get_or_insert_with(|| {
+            let client = Rc::clone(&self.client);
+            let member = Arc::clone(&self.member);
+            (received, async move { client.wait_until_hung(&member).await }.boxed_local())
+        });
+        check.poll_unpin(context)
+    }
+
+    fn record_body_bytes(&self, count: u64) {
+        self.client.group.cache.counters.group_bytes.fetch_add(count, Relaxed);
+    }
+
+    fn release(&self, stream: BufferedStream) {
+        self.client.checkin(&self.member, stream);
+    }
+}

@@ -1,0 +1,187 @@
+//! The members of a group, their health, and their order for each range.
+
+use std::{
+    collections::HashMap,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use crds::{config, units::ListenAddress};
+use parking_lot::Mutex;
+use sidecar_core::{
+    balance::{BackendSet, stable_hash},
+    discovery::BackendSetReceiver,
+};
+use sidecar_net::is_local_address;
+use tokio::time::{Instant, timeout_at};
+
+use super::protocol::MemberError;
+
+/// How long after the start reads wait for discovery to list this sidecar. Pods that start together would otherwise
+/// each download a copy before they learn of the others.
+const MAX_JOIN_WAIT: Duration = Duration::from_secs(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The backoff for a pod of another workload, and how long a failure is reported.
+const ERROR_TTL: Duration = Duration::from_secs(600);
+const FAILURES_BEFORE_REPORT: u32 = 3;
+
+#[derive(Debug)]
+pub(super) struct MemberList {
+    endpoints: BackendSetReceiver,
+    /// The address of this sidecar's socket, or `None` if it listens on all.
+    own_ip: Option<IpAddr>,
+    port: u16,
+    join_deadline: Instant,
+    snapshot: Mutex<Snapshot>,
+}
+
+#[derive(Debug, Default)]
+struct Snapshot {
+    endpoints: Arc<BackendSet>,
+    members: Arc<[Arc<Member>]>,
+}
+
+#[derive(Debug)]
+pub(in crate::cache) struct Member {
+    pub(super) address: SocketAddr,
+    pod_uid: Option<Arc<str>>,
+    /// Whether the member is this sidecar.
+    pub(super) is_local: bool,
+    hash: u64,
+    health: Mutex<Health>,
+}
+
+#[derive(Debug, Default)]
+struct Health {
+    answered_at: Option<Instant>,
+    failure: Option<Failure>,
+}
+
+#[derive(Debug)]
+struct Failure {
+    error: MemberError,
+    count: u32,
+    retry_at: Instant,
+    is_probing: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Availability {
+    Usable,
+    Skipped,
+    /// The member has timed out, so the caller must check it in the background, where that delays no read.
+    NeedsProbe,
+}
+
+impl MemberList {
+    pub(super) fn new(settings: &config::CacheGroup, endpoints: BackendSetReceiver) -> Self {
+        Self {
+            endpoints,
+            own_ip: settings.address.as_ref().and_then(ListenAddress::ip).filter(|ip| !ip.is_unspecified()),
+            port: settings.port,
+            join_deadline: Instant::now() + MAX_JOIN_WAIT,
+            snapshot: Mutex::default(),
+        }
+    }
+
+    pub(super) fn current(&self) -> Arc<[Arc<Member>]> {
+        let mut snapshot = self.snapshot.lock();
+        let endpoints = Arc::clone(&self.endpoints.borrow());
+        if !Arc::ptr_eq(&endpoints, &snapshot.endpoints) {
+            let known: HashMap<_, _> =
+                snapshot.members.iter().map(|member| (member.address, member)).collect();
+            let members = endpoints.endpoints.iter().filter_map(|endpoint| {
+                let mut address = endpoint.address.ip()?;
+                if endpoint.service.is_some() {
+                    address.set_port(self.port);
+                }
+                Some(match known.get(&address).filter(|member| member.pod_uid == endpoint.pod_uid) {
+                    Some(member) => Arc::clone(member),
+                    None => Arc::new(self.new_member(address, endpoint.pod_uid.clone())),
+                })
+            });
+            *snapshot = Snapshot { members: members.collect(), endpoints };
+        }
+        Arc::clone(&snapshot.members)
+    }
+
+    fn new_member(&self, address: SocketAddr, pod_uid: Option<Arc<str>>) -> Member {
+        let is_own_ip = self.own_ip.map_or_else(|| is_local_address(address.ip()), |own| own == address.ip());
+        Member {
+            address,
+            pod_uid,
+            is_local: is_own_ip && address.port() == self.port,
+            hash: stable_hash(address.to_string().as_bytes()),
+            health: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn wait_until_joined(&self) {
+        let mut changes = self.endpoints.clone();
+        while Instant::now() < self.join_deadline
+            && !self.current().iter().any(|member| member.is_local)
+            && matches!(timeout_at(self.join_deadline, changes.changed()).await, Ok(Ok(())))
+        {}
+    }
+
+    /// Orders the members by rendezvous hashing. The first is the owner. The next ones were the owners before it
+    /// joined, and take over when it fails.
+    pub(super) fn rank(&self, placement_hash: u64) -> Vec<Arc<Member>> {
+        let mut members = self.current().to_vec();
+        members.sort_by_cached_key(|member| stable_hash(&(member.hash ^ placement_hash).to_be_bytes()));
+        members
+    }
+}
+
+impl Member {
+    pub(super) fn check_availability(&self) -> Availability {
+        match &mut self.health.lock().failure {
+            Some(failure) if Instant::now() < failure.retry_at => Availability::Skipped,
+            Some(failure) if failure.error == MemberError::TimedOut => {
+                // The probe's result replaces this time, unless the probe is canceled.
+                failure.retry_at = Instant::now() + MAX_BACKOFF;
+                failure.is_probing = true;
+                Availability::NeedsProbe
+            }
+            _ => Availability::Usable,
+        }
+    }
+
+    pub(super) fn record_answer(&self) {
+        *self.health.lock() = Health { answered_at: Some(Instant::now()), failure: None };
+    }
+
+    pub(super) fn has_answered_since(&self, time: Instant) -> bool {
+        self.health.lock().answered_at.is_some_and(|answered_at| answered_at >= time)
+    }
+
+    /// Starts a backoff. Returns `false` if a concurrent request has just done so.
+    pub(super) fn record_failure(&self, error: &MemberError) -> bool {
+        let failure = &mut self.health.lock().failure;
+        if failure.as_ref().is_some_and(|failure| Instant::now() < failure.retry_at && !failure.is_probing) {
+            return false;
+        }
+        let earlier = failure.as_ref().map_or(0, |failure| failure.count);
+        let backoff = match error {
+            MemberError::OtherAccount => ERROR_TTL,
+            _ => MIN_BACKOFF.saturating_mul(2_u32.saturating_pow(earlier)).min(MAX_BACKOFF),
+        };
+        let retry_at = Instant::now() + backoff;
+        *failure = Some(Failure { error: error.clone(), count: earlier + 1, retry_at, is_probing: false });
+        true
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.health.lock().failure.is_some()
+    }
+
+    /// Returns the error of a member that has failed repeatedly and recently.
+    pub(super) fn lasting_error(&self) -> Option<MemberError> {
+        let health = self.health.lock();
+        let failure = health.failure.as_ref()?;
+        (failure.count >= FAILURES_BEFORE_REPORT && failure.retry_at.elapsed() < ERROR_TTL)
+            .then(|| failure.error.clone())
+    }
+}

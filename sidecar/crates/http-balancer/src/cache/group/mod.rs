@@ -1,0 +1,130 @@
+//! Pools the disks of several sidecars. A read goes to one member, which handles it like that of its own client, so
+//! the origin still authorizes it. There is no shared index and no invalidation: members that disagree about where
+//! bytes belong only cause a second download.
+
+mod client;
+mod members;
+mod protocol;
+mod tls;
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use quick_cache::sync::Cache as Map;
+use sidecar_base::problem::Problem;
+use sidecar_core::discovery::BackendSetReceiver;
+use sidecar_http_types::message::RequestHead;
+use sidecar_net::{limits::LogThrottle, tls::TlsStore};
+use sidecar_s3_cache::CacheKey;
+
+pub(super) use self::client::MemberResponse;
+pub(crate) use self::{
+    client::GroupClient,
+    protocol::{GROUP_HEADER, Lookup, MemberError, Reply},
+};
+use self::{
+    members::{Member, MemberList},
+    protocol::GroupId,
+    tls::GroupTls,
+};
+use super::{CacheRequest, HttpCacheLayer, request::CacheAction};
+
+/// A member holds a longer range if it has this much of its start. With less, the bytes that a client reads ahead
+/// would draw the next stripe to the same member.
+const HELD_PREFIX_BYTES: u64 = 32 << 20;
+const MAX_UNSHARED_KEYS: usize = 4096;
+
+/// One listener's view of its group.
+#[derive(Debug)]
+pub(crate) struct CacheGroup {
+    listener: String,
+    pub(crate) id: GroupId,
+    pub(crate) cache: Arc<HttpCacheLayer>,
+    pub(crate) tls: GroupTls,
+    members: MemberList,
+    /// URLs whose responses can be neither stored nor resumed, so that another hop would only add a risk.
+    pub(super) unshared_keys: Map<CacheKey, ()>,
+    log_throttle: LogThrottle,
+}
+
+impl CacheGroup {
+    /// Returns `None` if the cache has no group.
+    pub(crate) fn new(
+        listener: &str,
+        cache: &Arc<HttpCacheLayer>,
+        endpoints: BackendSetReceiver,
+        tls: &TlsStore,
+    ) -> Result<Option<Self>, Problem> {
+        let Some(settings) = &cache.settings.group else { return Ok(None) };
+        Ok(Some(Self {
+            listener: listener.to_owned(),
+            id: GroupId::new(listener, &cache.settings.name, &cache.storage.origin.backends_digest),
+            cache: Arc::clone(cache),
+            tls: GroupTls::new(settings.certificate.as_ref(), tls)?,
+            members: MemberList::new(settings, endpoints),
+            unshared_keys: Map::new(MAX_UNSHARED_KEYS),
+            log_throttle: LogThrottle::default(),
+        }))
+    }
+
+    fn timeout(&self) -> Duration {
+        self.cache.settings.settings.timeout.as_std()
+    }
+
+    /// Returns whether this sidecar has the bytes, or is downloading them.
+    pub(crate) async fn answer(&self, Lookup { key, range }: Lookup) -> Reply {
+        let storage = &self.cache.storage;
+        if !storage.has_working_disk() {
+            return Reply::Declined;
+        }
+        if let Some(load) = storage.load(key) {
+            load.await;
+        }
+        let held = storage.object_record(&key).and_then(|record| {
+            let range = range.resolve(record.version.size)?;
+            let start = range.start..range.end.min(range.start + HELD_PREFIX_BYTES);
+            storage.cached_prefix(&record, &start).filter(|cached| *cached == start)
+        });
+        if held.is_some() { Reply::Held } else { Reply::NotHeld }
+    }
+
+    /// Returns `None` for anything but a read that members may pass to each other.
+    pub(crate) fn classify(&self, request: &RequestHead) -> Option<CacheRequest> {
+        let classified = self.cache.classify(request, request.uses_connection_auth)?;
+        (matches!(classified.action, CacheAction::Read(_)) && !classified.is_public).then_some(classified)
+    }
+
+    fn record_failure(&self, member: &Member, error: &MemberError) {
+        // One policy can select several workloads, which then form separate groups.
+        if member.record_failure(error) && *error != MemberError::OtherAccount {
+            self.cache.counters.group_failures.fetch_add(1, Relaxed);
+            if self.log_throttle.should_log() {
+                tracing::warn!(
+                    listener = self.listener,
+                    "skipping cache group member {}: {error}",
+                    member.address
+                );
+            }
+        }
+    }
+
+    pub(crate) fn usable_member_count(&self) -> usize {
+        self.members.current().iter().filter(|member| !member.has_failed()).count()
+    }
+
+    pub(crate) fn problem(&self) -> Option<String> {
+        let members = self.members.current();
+        let is_alone = members.iter().all(|member| member.is_local || member.has_failed());
+        members.iter().find_map(|member| match member.lasting_error()? {
+            MemberError::OtherAccount => None,
+            // That pod may still be starting, or may not have this listener.
+            MemberError::Refused if !is_alone => None,
+            error => Some(format!(
+                "listener {} cannot use cache group member {}: {error}",
+                self.listener, member.address
+            )),
+        })
+    }
+}

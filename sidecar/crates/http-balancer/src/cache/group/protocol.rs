@@ -1,0 +1,167 @@
+//! The messages between members, which are HTTP/1.1. Performs no I/O.
+//!
+//! Every request has [`GROUP_HEADER`] with the group's ID. A GET is a client's read. `OPTIONS /KEY` with an optional
+//! `Range` is a [`Lookup`], which carries no credentials. A response with that header is a [`Reply`].
+
+use std::io;
+
+use sha2::{Digest, Sha256};
+use sidecar_core::balance::stable_hash;
+use sidecar_http_types::{
+    message::{Framing, Method, RequestHead, ResponseHead},
+    reply::LocalReply,
+};
+use sidecar_s3_cache::CacheKey;
+
+use crate::cache::request::RequestedRange;
+
+pub(crate) const GROUP_HEADER: &str = "sidecar-cache-group";
+
+/// Ranges that start in the same stripe of an object have the same owner. This is Spark's default split.
+const STRIPE_BYTES: u64 = 128 << 20;
+
+/// Keeps a read from reaching a member that would send it to another origin.
+#[derive(Debug)]
+pub(crate) struct GroupId(String);
+
+/// Asks whether a member has a range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Lookup {
+    pub(in crate::cache) key: CacheKey,
+    pub(in crate::cache) range: RequestedRange,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reply {
+    Held,
+    NotHeld,
+    /// The member is overloaded or leaving, or lacks a disk or a backend.
+    Declined,
+    OtherGroup,
+}
+
+/// Why a member cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum MemberError {
+    #[error("it has another ServiceAccount")]
+    OtherAccount,
+    #[error("it has another listener name, cache name or backends; give all members the same")]
+    OtherGroup,
+    #[error(
+        "connection refused; check that its sidecar is up to date, and that NetworkPolicies allow the port"
+    )]
+    Refused,
+    #[error("no answer in time; check that NetworkPolicies allow the port, or raise cache.timeout")]
+    TimedOut,
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl GroupId {
+    pub(super) fn new(listener: &str, cache: &str, backends_digest: &[u8; 32]) -> Self {
+        let digest = Sha256::digest([listener.as_bytes(), cache.as_bytes(), backends_digest].join(&0));
+        Self(hex::encode(&digest[..16]))
+    }
+
+    pub(in crate::cache) fn header_line(&self) -> String {
+        format!("{GROUP_HEADER}: {}\r\n", self.0)
+    }
+
+    pub(crate) fn matches(&self, request: &RequestHead) -> bool {
+        request.fields.get(GROUP_HEADER) == Some(self.0.as_bytes())
+    }
+}
+
+impl Lookup {
+    /// A lookup of nothing, whose reply shows that a member is alive.
+    pub(super) const PING: Self = Self { key: CacheKey([0; 32]), range: RequestedRange::Full };
+
+    pub(super) fn serialize(self, group: &GroupId) -> String {
+        let range = match self.range {
+            RequestedRange::Full => String::new(),
+            RequestedRange::FirstToLast(first, None) => format!("Range: bytes={first}-\r\n"),
+            RequestedRange::FirstToLast(first, Some(last)) => format!("Range: bytes={first}-{last}\r\n"),
+            RequestedRange::Suffix(count) => format!("Range: bytes=-{count}\r\n"),
+        };
+        format!(
+            "OPTIONS /{} HTTP/1.1\r\nHost: group\r\n{range}{}\r\n",
+            hex::encode(self.key.0),
+            group.header_line()
+        )
+    }
+
+    pub(crate) fn parse(request: &RequestHead) -> Option<Self> {
+        let mut key = CacheKey([0; 32]);
+        let path = request.path().strip_prefix(b"/").filter(|_| request.method == Method::Options)?;
+        hex::decode_to_slice(path, &mut key.0).ok()?;
+        let range = request.fields.get("range").map_or(Some(RequestedRange::Full), RequestedRange::parse)?;
+        Some(Self { key, range })
+    }
+
+    /// Returns the value from which all members compute the same owner.
+    pub(super) fn placement_hash(self) -> u64 {
+        let stripe = match self.range {
+            RequestedRange::FirstToLast(first, _) => first / STRIPE_BYTES,
+            RequestedRange::Full | RequestedRange::Suffix(_) => 0,
+        };
+        stable_hash(&[&self.key.0[..], &stripe.to_be_bytes()].concat())
+    }
+}
+
+impl Reply {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Held => "held",
+            Self::NotHeld => "not-held",
+            Self::Declined => "declined",
+            Self::OtherGroup => "other-group",
+        }
+    }
+
+    pub(crate) fn to_local_reply(self) -> LocalReply {
+        let extra_headers = format!("{GROUP_HEADER}: {}\r\n", self.name());
+        LocalReply { extra_headers, ..LocalReply::ok("text/plain", String::new()) }
+    }
+
+    pub(super) fn parse(response: &ResponseHead) -> Option<Self> {
+        let is_empty = matches!(response.framing, Framing::None | Framing::Length(0));
+        let name = response.fields.get(GROUP_HEADER).filter(|_| is_empty)?;
+        [Self::Held, Self::NotHeld, Self::Declined, Self::OtherGroup]
+            .into_iter()
+            .find(|reply| reply.name().as_bytes() == name)
+    }
+}
+
+impl From<io::Error> for MemberError {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::ConnectionRefused => Self::Refused,
+            io::ErrorKind::TimedOut => Self::TimedOut,
+            _ => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookup_survives_round_trip_and_stripes_differ() {
+        let group = GroupId::new("a", "b", &[0; 32]);
+        let whole = Lookup { key: CacheKey([7; 32]), range: RequestedRange::Full };
+        for (range, is_first_stripe) in [
+            (RequestedRange::Full, true),
+            (RequestedRange::Suffix(8), true),
+            (RequestedRange::FirstToLast(STRIPE_BYTES - 1, None), true),
+            (RequestedRange::FirstToLast(STRIPE_BYTES, Some(u64::MAX)), false),
+        ] {
+            let lookup = Lookup { range, ..whole };
+            let mut request = RequestHead::default();
+            request.parse(lookup.serialize(&group).as_bytes()).unwrap().unwrap();
+            assert_eq!(Lookup::parse(&request), Some(lookup));
+            assert!(group.matches(&request) && !GroupId::new("a", "b", &[1; 32]).matches(&request));
+            assert_eq!(lookup.placement_hash() == whole.placement_hash(), is_first_stripe);
+        }
+    }
+}

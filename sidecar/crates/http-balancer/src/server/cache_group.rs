@@ -1,0 +1,141 @@
+//! Serves a connection from another member of the cache group. It reaches only the cache, because the member has
+//! already run the filters and routes for its client.
+
+use std::{future::poll_fn, pin::pin, rc::Rc, sync::atomic::Ordering::Relaxed, task::Poll, time::Instant};
+
+use sidecar_http_types::{
+    message::{Framing, RequestEdits},
+    peer::DownstreamPeer,
+    reply::Rejection,
+};
+use sidecar_net::AcceptedConnection;
+
+use super::{
+    connection::{NextAction, ServerConnection},
+    relay::relay_response,
+    worker::{HttpWorker, InflightRequest, RequestBuffers},
+};
+use crate::{
+    cache::{
+        self,
+        group::{GROUP_HEADER, Lookup, MemberError, Reply},
+    },
+    context::RequestContext,
+    downstream::Downstream,
+    metrics::HandshakeKind,
+    stream::RequestUpload,
+    upstream::{ForwardError, UpstreamRequest},
+};
+
+/// Further reads go to the next member, which spreads a popular object. Each read holds TLS and body buffers.
+const MAX_CONCURRENT_READS: usize = 128;
+
+pub(super) async fn serve(worker: Rc<HttpWorker>, accepted: AcceptedConnection) {
+    let Some(mut connection) = Box::pin(establish(&worker, accepted)).await else { return };
+    let authorization = Rc::clone(&connection.downstream.context.peer.cert_authorization);
+    let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+    let _waker_guard = worker.register_waker(&waker);
+    let _admission_guard = worker.client_cert_authorizations.register(&authorization, &waker);
+    let mut serving = pin!(async {
+        let mut next = NextAction::KeepAlive;
+        while matches!(next, NextAction::KeepAlive) && wait_for_request(&worker, &mut connection).await {
+            let mut buffers = worker.acquire_buffers();
+            next = Box::pin(serve_request(&worker, &mut connection, &mut buffers)).await;
+            worker.release_buffers(buffers);
+        }
+        connection.close(next).await;
+    });
+    poll_fn(
+        |context| if authorization.must_close() { Poll::Ready(()) } else { serving.as_mut().poll(context) },
+    )
+    .await;
+}
+
+async fn establish(worker: &HttpWorker, accepted: AcceptedConnection) -> Option<ServerConnection> {
+    let (socket, permit) = accepted.register().ok()?;
+    let filters = worker.filters();
+    let tls = &filters.cache_group()?.tls;
+    let policy = tls.client_policy().id();
+    let report = |error: &MemberError| {
+        if *error != MemberError::OtherAccount && worker.failed_handshakes.record(HandshakeKind::Tls) {
+            tracing::warn!(listener = %worker.listener_name(), %error, "TLS handshake on the cache group's port failed");
+        }
+    };
+    let stream = tls.accept(socket).await.inspect_err(report).ok()?;
+    let peer = DownstreamPeer::new(&stream, stream.peer_address(), None, Some(policy));
+    let client =
+        Downstream::new(worker.settings().timeouts, stream.into(), RequestContext::for_peer(Rc::new(peer)));
+    Some(ServerConnection::new(client, Some(permit)))
+}
+
+/// Gives up as soon as a drain starts. Unlike a client, a member loses nothing if its request crosses the close.
+async fn wait_for_request(worker: &HttpWorker, connection: &mut ServerConnection) -> bool {
+    let mut waiting = pin!(connection.wait_for_request(worker));
+    poll_fn(|context| if worker.is_draining() { Poll::Ready(false) } else { waiting.as_mut().poll(context) })
+        .await
+}
+
+async fn serve_request(
+    worker: &Rc<HttpWorker>,
+    connection: &mut ServerConnection,
+    buffers: &mut RequestBuffers,
+) -> NextAction {
+    let Ok(Some(length)) = connection.read_head(worker, &mut buffers.request).await else {
+        return NextAction::Disconnected;
+    };
+    connection.downstream.stream.consume(length);
+    connection.downstream.context.clear();
+    let is_busy = worker.counters.inflight_requests.load(Relaxed) >= MAX_CONCURRENT_READS;
+    let filters = worker.filters();
+    let group = filters.cache_group().filter(|group| group.id.matches(&buffers.request));
+    let reply = match (group, Lookup::parse(&buffers.request)) {
+        (None, _) => Reply::OtherGroup,
+        _ if is_busy || connection.is_draining(worker) => Reply::Declined,
+        (Some(group), Some(lookup)) => group.answer(lookup).await,
+        (Some(_), None) => match serve_read(worker, connection, buffers).await {
+            Some(next) => return next,
+            None => Reply::Declined,
+        },
+    };
+    let request = &buffers.request;
+    connection.send_reply(worker, request, &reply.to_local_reply(), request.framing != Framing::None).await
+}
+
+/// Returns `None` if the other member should do the read itself.
+async fn serve_read(
+    worker: &Rc<HttpWorker>,
+    connection: &mut ServerConnection,
+    buffers: &mut RequestBuffers,
+) -> Option<NextAction> {
+    let RequestBuffers { request, response, .. } = buffers;
+    let filters = worker.filters();
+    let group = filters.cache_group()?;
+    let cached = (&group.cache, None, group.classify(request)?);
+    let client = &mut connection.downstream;
+    client.deadlines.start_request(&worker.settings().timeouts, false);
+    client.cancel_on_half_close = true;
+    let inflight = InflightRequest::start(worker, Instant::now());
+    let upload = &mut RequestUpload::new(request, &client.stream, 0);
+    let read = UpstreamRequest {
+        request,
+        edits: RequestEdits { omitted_headers: &[GROUP_HEADER], ..RequestEdits::default() },
+        resume: None,
+        site: None,
+        at_most_once: false,
+        retry_policy: &filters.retry,
+        signers: filters.signers(),
+    };
+    match cache::forward(&worker.upstream, client, &mut None, upload, read, response, cached).await {
+        Ok(exchange) => {
+            Some(relay_response(worker, connection, upload, exchange, inflight, &read, response).await)
+        }
+        Err(ForwardError::ClientDisconnected) => Some(NextAction::Disconnected),
+        // The origin has the request, and the client would wait as long again.
+        Err(ForwardError::Rejected(timeout @ Rejection::TimedOut { .. }))
+            if !client.context.is_unprocessed.get() =>
+        {
+            Some(connection.reject(worker, request, &timeout, false).await)
+        }
+        Err(ForwardError::Rejected(_) | ForwardError::Reset(_)) => None,
+    }
+}
