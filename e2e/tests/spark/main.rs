@@ -82,8 +82,6 @@ async fn repeated_reads_hit_cache_across_jobs() -> Result<()> {
             let cache = json!({
                 "endpoint": format!("http://minio.{}:9000", spark.storage.name),
                 "bucket": "cache", "credentialsSecret": {"name": "cache"}, "minSize": "64Ki",
-                // A busy machine exceeds the default timeout, which suspends cache reads.
-                "timeout": "10s",
             });
             let patch = json!([{"op": "add", "path": "/spec/http/0/cache", "value": cache}]).to_string();
             ns.kubectl(&["patch", "sidecarpolicy", "minio", "--type", "json", "-p", &patch], "").await?.require_success()?;
