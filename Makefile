@@ -311,8 +311,15 @@ bench-cache: ## Benchmark the S3 cache on disk and in a bucket, next to nginx an
 	e2e/bench/run cache
 
 .PHONY: bench-queries
-bench-queries: build ## Count the bytes that MinIO sends for ten Parquet queries, with and without the disk cache
+bench-queries: build ## Count the bytes that MinIO sends for ten Parquet queries, directly and with each kind of cache
+	hack/install-packages openssl
 	"$$(hack/tool python-clients e2e/bench/requirements.txt)" e2e/bench/lib/queries.py "$$(hack/tool minio)" $(DEBUG)/sidecar
+
+.PHONY: bench-spark
+bench-spark: bench-queries ## Also time ten Parquet queries in a SparkApplication, directly and with each kind of cache (needs root)
+	e2e/spark/bench/build >/dev/null
+	e2e/cluster/images
+	TESTS=spark e2e/run long:: --nocapture
 
 .PHONY: cluster-up
 cluster-up: ## Start a real cluster: the one in KUBECONFIG, a kind cluster, or a single node on this machine

@@ -1,4 +1,4 @@
-"""Runs ten Parquet queries with DuckDB, pyarrow and polars against MinIO, directly and through a disk cache.
+"""Runs ten Parquet queries with DuckDB, pyarrow and polars against MinIO, directly and through each kind of cache.
 
 queries.py MINIO SIDECAR...
 
@@ -10,6 +10,7 @@ import contextlib
 import dataclasses
 import http.client
 import http.server
+import itertools
 import json
 import os
 import pathlib
@@ -42,6 +43,8 @@ ROWS = 500_000
 COLUMNS = "abcdefgh"
 # Each query sums these columns.
 QUERIES = ["bc", "abc", "e", "cdef", "ah", "defg", "bdf", "fgh", "abcde", COLUMNS]
+VARIANTS = ["disk", "disk-fill", "group", "group-fill"]
+GROUP_SIZE = 3
 
 Client = Callable[[int, str], list[int]]
 
@@ -69,10 +72,11 @@ def main(minio: str, sidecars: list[str]) -> None:
         print("client\tMB\tof ideal\tGETs\tseconds\tthrough")
         for client in [query_duckdb, query_pyarrow, query_polars]:
             expected = measure(client, link.server_port, "direct")
-            for sidecar in sidecars:
-                with empty_cache(sidecar, link.server_port) as port:
-                    if measure(client, port, sidecar) != expected:
-                        sys.exit(f"the results through {sidecar} differ from the direct ones")
+            for sidecar, variant in itertools.product(sidecars, VARIANTS):
+                label = variant if len(sidecars) == 1 else f"{variant} {sidecar}"
+                with empty_cache(sidecar, variant, link.server_port) as port:
+                    if measure(client, port, label) != expected:
+                        sys.exit(f"the results through {label} differ from the direct ones")
 
 
 def measure(client: Client, port: int, label: str) -> list[list[int]]:
@@ -182,14 +186,55 @@ class Link(http.server.BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def empty_cache(sidecar: str, origin_port: int) -> Iterator[int]:
+def empty_cache(sidecar: str, variant: str, origin_port: int) -> Iterator[int]:
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+        # Each sidecar locks its own subdirectory.
+        cache: dict[str, Any] = {"local": {"directory": f"{directory}/cache"}}
+        if variant.endswith("fill"):
+            cache["fill"] = {"awsSigv4": write_fill_key(directory)}
+        if variant.startswith("disk"):
+            yield stack.enter_context(listening(sidecar, [origin_port], cache=cache))
+            return
+        peer_ports = [free_port() for _ in range(GROUP_SIZE)]
+        group = {"address": "127.0.0.1", "members": backends(peer_ports), "certificate": write_certificate(directory)}
+        caches = [{**cache, "group": {**group, "port": port}} for port in peer_ports]
+        members = [stack.enter_context(listening(sidecar, [origin_port], cache=cache)) for cache in caches]
+        # Requests are spread over the members, as tasks are over executors.
+        yield stack.enter_context(listening(sidecar, members, balance="RoundRobin"))
+
+
+def write_fill_key(directory: str) -> dict[str, str]:
+    pathlib.Path(directory, "access").write_text(USER)
+    pathlib.Path(directory, "secret").write_text(PASSWORD)
+    return {"region": REGION, "accessKeyFile": f"{directory}/access", "secretKeyFile": f"{directory}/secret"}
+
+
+def write_certificate(directory: str) -> dict[str, str]:
+    request = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
+    authority = "-subj /CN=ca -keyout ca.key -out ca.crt"
+    member = (
+        "-subj /CN=member -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE "
+        "-addext subjectAltName=URI:spiffe://cluster.local/ns/bench/sa/queries,IP:127.0.0.1"
+    )
+    for options in [authority, member]:
+        subprocess.run(f"{request} {options}".split(), cwd=directory, check=True, capture_output=True)
+    files = {"certificateFile": "tls.crt", "keyFile": "tls.key", "caFile": "ca.crt"}
+    return {field: f"{directory}/{name}" for field, name in files.items()}
+
+
+def backends(ports: list[int]) -> list[dict[str, list[str]]]:
+    return [{"addresses": [f"127.0.0.1:{port}" for port in ports]}]
+
+
+@contextlib.contextmanager
+def listening(sidecar: str, backend_ports: list[int], **fields: Any) -> Iterator[int]:
+    """Runs a sidecar whose listener has the additional fields, and yields its port."""
     port = free_port()
     admin = free_port()
     with tempfile.TemporaryDirectory() as directory:
-        sites = [{"name": "minio", "backends": [{"addresses": [f"127.0.0.1:{origin_port}"]}]}]
-        listener = {"name": "s3", "port": port, "cache": {"local": {"directory": directory}}, "sites": sites}
+        sites = [{"name": "minio", "backends": backends(backend_ports)}]
         config = pathlib.Path(directory, "sidecar.yaml")
-        config.write_text(json.dumps({"http": [listener]}))
+        config.write_text(json.dumps({"http": [{"name": "s3", "port": port, "sites": sites, **fields}]}))
         with running(
             [sidecar, "run", "--config", str(config), "--admin-address", f"127.0.0.1:{admin}"], admin, "/ready"
         ):

@@ -8,6 +8,7 @@ use testkit::{eventually, manifests::with_injection_enabled};
 
 pub(crate) const USER: &str = "spark-tests";
 pub(crate) const PASSWORD: &str = "not-a-secret-at-all";
+pub(crate) const POLICY_EXAMPLE: &str = include_str!("../../../deploy/examples/minio.yaml");
 const FILE_COUNT: u64 = 8;
 const WORDS_PER_FILE: u64 = 150_000;
 
@@ -30,8 +31,7 @@ impl SparkFixture<'_> {
         jobs: &Namespace,
         body: impl AsyncFnOnce(&SparkFixture) -> Result<()>,
     ) -> Result<()> {
-        let images = "e2e/cluster/control load-images \"$(e2e/spark/build)\"/{spark,minio}.tar";
-        jobs.cluster.shell(images).await?.require_success()?;
+        prepare_namespace(jobs).await?;
         jobs.with_extra_namespace(&[], async |storage| {
             storage.kubectl(&["apply", "-f", "-"], include_str!("minio.yaml")).await?.require_success()?;
             let export_annotation = format!("sidecar.io/export-to={}", jobs.name);
@@ -39,20 +39,10 @@ impl SparkFixture<'_> {
                 .kubectl(&["annotate", "namespace", &storage.name, &export_annotation], "")
                 .await?
                 .require_success()?;
-            let keys = json!({"accessKey": USER, "secretKey": PASSWORD});
-            jobs.apply(&[
-                json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s3"}, "stringData": keys}),
-            ])
-            .await?;
-            for example in [
-                include_str!("../../../deploy/examples/minio.yaml"),
-                include_str!("../../../deploy/examples/spark.yaml"),
-            ] {
-                let example = example
-                    .replace("namespace: analytics", &format!("namespace: {}", jobs.name))
-                    .replace("namespace: storage", &format!("namespace: {}", storage.name));
-                jobs.kubectl(&["apply", "-f", "-"], &example).await?.require_success()?;
-            }
+            let policy = POLICY_EXAMPLE
+                .replace("namespace: analytics", &format!("namespace: {}", jobs.name))
+                .replace("namespace: storage", &format!("namespace: {}", storage.name));
+            jobs.kubectl(&["apply", "-f", "-"], &policy).await?.require_success()?;
             jobs.wait_for_condition("minio", "Ready", "True").await?;
             wait_for_minio(storage).await?;
             body(&SparkFixture { jobs, storage, total_words: upload_texts(jobs).await? }).await
@@ -88,6 +78,20 @@ impl SparkFixture<'_> {
         };
         Ok(log.lines().filter_map(words).collect())
     }
+}
+
+/// Loads the images, and creates the example's Secret and RBAC objects.
+pub(crate) async fn prepare_namespace(ns: &Namespace) -> Result<()> {
+    let images = "e2e/cluster/control load-images \"$(e2e/spark/build)\"/{spark,minio}.tar";
+    ns.cluster.shell(images).await?.require_success()?;
+    let keys = json!({"accessKey": USER, "secretKey": PASSWORD});
+    ns.apply(&[
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s3"}, "stringData": keys}),
+    ])
+    .await?;
+    let rbac = include_str!("../../../deploy/examples/spark.yaml")
+        .replace("namespace: analytics", &format!("namespace: {}", ns.name));
+    ns.kubectl(&["apply", "-f", "-"], &rbac).await?.require_success().map(drop)
 }
 
 /// Waits until every MinIO server has a write quorum. Their pods are ready before that.

@@ -4,6 +4,7 @@
 mod application;
 mod job;
 mod keys;
+mod long;
 mod spark_operator;
 
 use std::time::Duration;

@@ -34,13 +34,13 @@ pub(crate) async fn with_spark_operator(
 /// A SparkApplication based on the example.
 pub(crate) struct SparkApplication<'a> {
     ns: &'a Namespace,
-    name: &'static str,
+    name: &'a str,
     pub(crate) spec: Value,
 }
 
 impl<'a> SparkApplication<'a> {
     /// Returns the example with the test image and resources that fit a small node.
-    pub(crate) fn from_example(ns: &'a Namespace, name: &'static str, executors: u32) -> Result<Self> {
+    pub(crate) fn from_example(ns: &'a Namespace, name: &'a str, executors: u32) -> Result<Self> {
         let mut spec = serde_yaml::from_str::<Value>(EXAMPLE)?["spec"].take();
         spec["image"] = json!("spark:test");
         for role in ROLES {
