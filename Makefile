@@ -122,7 +122,7 @@ test-faults: ## Load-test the sidecar while injecting backend, network and clien
 
 .PHONY: test-s3
 test-s3: build ## Run S3 clients through the sidecar against MinIO
-	hack/install-packages rclone
+	hack/install-packages rclone openssl iproute2:ip mount util-linux:unshare
 	$(CARGO) test --workspace --test s3
 
 .PHONY: test-protocols
@@ -187,6 +187,7 @@ test-multi-node: test-images ## Test zones, the mesh, a drain and a disconnected
 
 .PHONY: test-spark
 test-spark: test-images ## Run Spark jobs with spark-submit and the Spark operator on a real cluster (not in `test-all`; downloads 1 GB and builds an image once)
+	hack/install-packages openssl iproute2:ip mount util-linux:unshare
 	e2e/spark/build >/dev/null
 	TESTS=spark e2e/run
 

@@ -2,6 +2,7 @@
 //! through their sidecars.
 
 mod application;
+mod aws_recipe;
 mod job;
 mod keys;
 mod long;
