@@ -20,9 +20,9 @@ spec:
   http:
   - name: minio
     port: 9000
-    # Each pod caches its own reads on disk. Short-lived pods, such as Spark executors that read each object once, gain
-    # more from a shared cache: see cache-deployment.yaml.
-    cache: {}
+    # Pods with the same ServiceAccount, such as Spark's driver and executors, pool their disks into one cache. For a
+    # cache that outlives them, see cache-deployment.yaml.
+    cache: {group: {}}
     sites:
     - name: primary
       backends:
