@@ -298,7 +298,11 @@ impl LastLoggedError {
         if has_identity {
             tracing::warn!(%error, "failed to renew the identity certificate; keeping the previous one");
         } else {
-            tracing::error!(%error, "no identity certificate; listeners and sites with tls.identity reject connections");
+            tracing::error!(
+                %error,
+                "no identity certificate; listeners and sites with tls.identity reject connections, and so do \
+                 cache groups without group.certificate"
+            );
         }
     }
 }

@@ -75,7 +75,7 @@ impl FillKey {
         }
         let problem = format!(
             "a backend of listener {} answered the key in cache.fill with {status}, so signed ranges are \
-             downloaded from their start; check the key's region and its permission to read objects",
+             downloaded from their start; check the key, its region and its permission to read objects",
             self.listener
         );
         if self.log_throttle.should_log() {

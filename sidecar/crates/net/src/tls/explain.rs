@@ -114,7 +114,7 @@ fn describe_certificate_error(error: &CertificateError) -> String {
         ),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "the certificate is not valid for this TLS role: issue one with the extended key usage \
-             serverAuth or clientAuth"
+             serverAuth for a server, clientAuth for a client, or both for a member of a group"
                 .to_owned()
         }
         CertificateError::Other(other) if other.0.is::<UntrustedPeerError>() => other.to_string(),

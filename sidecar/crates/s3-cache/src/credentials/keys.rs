@@ -35,8 +35,9 @@ pub(crate) fn read_key_pair(
     match (access_key, read("secretKeyFile", secret_key_file)?) {
         (Some(access_key), Some(secret_key)) => Ok(Some(InlineCacheKeys::new(access_key, secret_key))),
         (None, None) => Ok(None),
-        _ => {
-            let message = "only one of accessKeyFile and secretKeyFile exists";
+        (access_key, _) => {
+            let existing = if access_key.is_some() { "accessKeyFile" } else { "secretKeyFile" };
+            let message = format!("only one of accessKeyFile and secretKeyFile exists: {existing}");
             Err(Problem::new(message, "add the other one, or remove both"))
         }
     }
@@ -97,7 +98,8 @@ fn key_paths(AwsKeyFiles { access_key_file, secret_key_file }: &AwsKeyFiles) -> 
 fn read_required_key_pair(settings: &AwsKeyFiles) -> Result<InlineCacheKeys, Problem> {
     let missing = || {
         let paths = key_paths(settings);
-        let display_paths: Vec<_> = paths.iter().map(|path| watched_file::redact_path(path)).collect();
+        let mut display_paths: Vec<_> = paths.iter().map(|path| watched_file::redact_path(path)).collect();
+        display_paths.dedup();
         let message = format!("{} cannot be read: no such file", display_paths.join(" and "));
         Problem::new(message, "provide both accessKeyFile and secretKeyFile, or omit both")
     };
