@@ -19,6 +19,8 @@ use sidecar_net::limits::LogThrottle;
 
 use super::{Sigv4Signer, SiteSigners};
 
+/// How long after the start reads wait for the key. Assuming a role takes a moment, and a new file must settle.
+const MAX_STARTUP_WAIT: Duration = Duration::from_secs(3);
 /// How long the key is not used for a bucket after a failure.
 const SUSPENSION: Duration = Duration::from_secs(60);
 const MAX_SUSPENDED_BUCKETS: usize = 256;
@@ -29,6 +31,7 @@ const PROBLEM_TTL: Duration = Duration::from_secs(600);
 pub(crate) struct FillKey {
     listener: String,
     pub(crate) signers: SiteSigners,
+    created_at: Instant,
     suspended_at: Map<u64, Instant>,
     last_problem: Mutex<Option<(String, Instant)>>,
     pub(crate) failures: AtomicU64,
@@ -52,11 +55,23 @@ impl FillKey {
         Ok(Arc::new(Self {
             listener: listener.to_owned(),
             signers: SiteSigners { sites: Vec::new(), fill: Some(Arc::new(signer)) },
+            created_at: Instant::now(),
             suspended_at: Map::new(MAX_SUSPENDED_BUCKETS),
             last_problem: Mutex::default(),
             failures: AtomicU64::new(0),
             log_throttle: LogThrottle::default(),
         }))
+    }
+
+    pub(crate) fn is_starting(&self) -> bool {
+        self.created_at.elapsed() < MAX_STARTUP_WAIT
+    }
+
+    /// Waits for the first attempt to get credentials. [`Self::problem`] reports its failure.
+    pub(crate) async fn wait_for_credentials(&self) {
+        if let Some(signer) = &self.signers.fill {
+            let _ = signer.credentials.get(MAX_STARTUP_WAIT.saturating_sub(self.created_at.elapsed())).await;
+        }
     }
 
     /// Returns `true` if the key can replace the request's signature now.

@@ -68,6 +68,11 @@ impl CacheForwarder<'_> {
 
     async fn fetch_cacheable(&mut self, requested: RequestedRange) -> Result<UpstreamExchange, ForwardError> {
         let cache = self.cache;
+        if let Some(key) = cache.fill_key.as_ref().filter(|key| key.is_starting())
+            && self.select_record().is_some()
+        {
+            self.client.deadlines.with_total_timeout(Box::pin(key.wait_for_credentials())).await;
+        }
         let mut pending = self.find_revalidatable();
         let deadlines = &self.client.deadlines;
         if pending.is_none()

@@ -43,8 +43,6 @@ impl PartlyCached {
         let directory = tempfile::tempdir().unwrap();
         let key = directory.path().join("key");
         fs::write(&key, "filler").unwrap();
-        // A file that has just changed is read only once it has settled.
-        fs::File::open(&key).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
         let fill = json!({"awsSigv4": {"region": "eu-west-1", "accessKeyFile": key, "secretKeyFile": key}});
         let listener =
             disk_cache_listener(&directory, json!({"fill": fill, "local": {"capacity": capacity}}));
