@@ -80,9 +80,10 @@ impl Group {
     fn start_member(&self, index: usize, mut cache: Value) -> (Sidecar, Client) {
         let file = |name: &str| self.directory.path().join(name);
         let addresses: Vec<_> = self.ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let port = self.ports.get(index).copied().unwrap_or_else(free_port);
         cache["local"]["directory"] = json!(file(&index.to_string()));
         cache["group"] = json!({
-            "address": "127.0.0.1", "port": self.ports[index], "members": [{"addresses": addresses}],
+            "address": "127.0.0.1", "port": port, "members": [{"addresses": addresses}],
             "certificate": {"caFile": file("ca"), "certificateFile": file("crt"), "keyFile": file("key")},
         });
         let sites = json!([{"name": "a", "backends": [{"addresses": [self.minio.address]}]}]);
@@ -192,6 +193,20 @@ async fn owner_fetches_only_gaps_with_fill_key() -> Result<()> {
         group.read(member, 0, start * MIB..end * MIB).await?;
     }
     ensure!(group.origin_mib() <= 8.0, "the origin sent {} MiB", group.origin_mib());
+    Ok(())
+}
+
+#[tokio::test]
+async fn unlisted_sidecar_reads_through_group_and_warns() -> Result<()> {
+    let mut group = Group::new("group-unlisted", 1, 1, MIB).await?;
+    group.start_members(2, &json!({}));
+    for member in [0, 1] {
+        group.read(member, 0, 0..MIB).await?;
+    }
+    ensure!(group.origin_mib() == 1.0, "the origin sent {} MiB", group.origin_mib());
+    let has_warned = |member: usize| group.members[member].0.log().contains("does not list this sidecar");
+    eventually(RECOVERY_TIMEOUT, "the warning is logged", async || Ok(has_warned(1).then_some(()))).await?;
+    ensure!(!has_warned(0));
     Ok(())
 }
 

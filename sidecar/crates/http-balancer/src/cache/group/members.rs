@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use crds::{config, units::ListenAddress};
+use crds::{
+    config::{self, BackendSource},
+    units::ListenAddress,
+};
 use parking_lot::Mutex;
 use sidecar_core::{
     balance::{BackendSet, stable_hash},
@@ -33,6 +36,8 @@ pub(super) struct MemberList {
     /// The address of this sidecar's socket, or `None` if it listens on all.
     own_ip: Option<IpAddr>,
     port: u16,
+    /// Whether all members are fixed addresses, so that discovery will add none.
+    is_static: bool,
     join_deadline: Instant,
     snapshot: Mutex<Snapshot>,
 }
@@ -77,10 +82,13 @@ pub(super) enum Availability {
 
 impl MemberList {
     pub(super) fn new(settings: &config::CacheGroup, endpoints: BackendSetReceiver) -> Self {
+        let is_static =
+            settings.members.iter().all(|member| matches!(member.source, BackendSource::Addresses(_)));
         Self {
             endpoints,
             own_ip: settings.address.as_ref().and_then(ListenAddress::ip).filter(|ip| !ip.is_unspecified()),
             port: settings.port,
+            is_static,
             join_deadline: Instant::now() + MAX_JOIN_WAIT,
             snapshot: Mutex::default(),
         }
@@ -103,6 +111,16 @@ impl MemberList {
                 })
             });
             *snapshot = Snapshot { members: members.collect(), endpoints };
+            if self.is_static
+                && !snapshot.members.is_empty()
+                && !snapshot.members.iter().any(|member| member.is_local)
+            {
+                tracing::warn!(
+                    "cache.group.members does not list this sidecar, so the group does not use its disk; add its \
+                     address with port {}, or correct cache.group.port",
+                    self.port
+                );
+            }
         }
         Arc::clone(&snapshot.members)
     }
@@ -121,7 +139,7 @@ impl MemberList {
     pub(super) async fn wait_until_joined(&self) {
         let mut changes = self.endpoints.clone();
         while Instant::now() < self.join_deadline
-            && !self.current().iter().any(|member| member.is_local)
+            && !self.current().iter().any(|member| member.is_local || self.is_static)
             && matches!(timeout_at(self.join_deadline, changes.changed()).await, Ok(Ok(())))
         {}
     }
