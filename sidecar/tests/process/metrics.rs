@@ -7,6 +7,7 @@ use std::{
 };
 
 use crds::metrics::Metric;
+use serde_json::json;
 use sidecar::reference;
 use testkit::{
     Sidecar, free_port, get,
@@ -69,12 +70,20 @@ fn reference_matches_exported_metrics() {
         free_port(),
         free_port(),
     );
+    let mut cache = unreachable_cache_config(&keys);
+    cache["local"] = json!({"directory": keys.with_file_name("cache")});
+    cache["fill"]["awsSigv4"] = json!({"region": "us-east-1", "accessKeyFile": keys, "secretKeyFile": keys});
+    let [certificate, key] = ["crt", "key"].map(|extension| format!("{files}.{extension}"));
+    cache["group"] = json!({
+        "port": free_port(), "members": [{"addresses": [down]}],
+        "certificate": {"caFile": certificate, "certificateFile": certificate, "keyFile": key},
+    });
     let http = config_with_http_listeners(&[
         http_listener_yaml("plain", plain, &[backend.address, down])
             + "  sidekick: {metrics: true}\n  rateLimits: [{name: all, requests: 1000}]\n"
             + "  routes: [{name: all, backendRefs: [{name: s, canary: true}], filters: [\
                {type: RequestMirror, requestMirror: {backendRef: {name: s}}}]}]\n"
-            + &format!("  cache: {}\n", unreachable_cache_config(&keys)),
+            + &format!("  cache: {cache}\n"),
         http_listener_yaml("secure", secure, &[backend.address])
             + &format!("  tls: {{certificateFile: {files}.crt, keyFile: {files}.key}}\n")
             + &format!("  authentication: {{jwt: {{issuer: a, jwks: {{file: {}}}}}}}\n", jwks_path.display()),
