@@ -29,6 +29,9 @@ const MIB: usize = 1 << 20;
 const BUCKET: &str = "lake";
 /// A version is cached only once it is two seconds old.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// For tests that count the origin's bytes. A member that other tests starve of CPU looks frozen and is skipped. The
+/// `cache_group` scenario runs alone, and counts copies with the default timeout.
+const LONG_TIMEOUT: &str = "5s";
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 struct Group {
@@ -156,7 +159,7 @@ fn get_range(client: &Client, object: usize, range: &Range<usize>) -> GetObjectF
 #[tokio::test]
 async fn eight_members_download_one_copy_and_deny_strangers() -> Result<()> {
     let mut group = Group::new("group-model", 8, 1, 32 * MIB).await?;
-    group.start_members(8, &json!({}));
+    group.start_members(8, &json!({"timeout": LONG_TIMEOUT}));
     for part in 0..4 {
         try_join_all((0..8).map(|member| group.read(member, 0, part * 8 * MIB..(part + 1) * 8 * MIB)))
             .await?;
@@ -176,7 +179,7 @@ async fn capacities_add_up_and_new_members_find_the_bytes() -> Result<()> {
     const OBJECTS: usize = 160;
     let mut group = Group::new("group-capacity", 8, OBJECTS, MIB / 4).await?;
     for pass in 0..2 {
-        group.start_members(4, &json!({"local": {"capacity": "16Mi"}}));
+        group.start_members(4, &json!({"timeout": LONG_TIMEOUT, "local": {"capacity": "16Mi"}}));
         for object in 0..OBJECTS {
             group.read(pass * 4 + object % 4, object, 0..MIB / 4).await?;
         }
@@ -188,7 +191,7 @@ async fn capacities_add_up_and_new_members_find_the_bytes() -> Result<()> {
 #[tokio::test]
 async fn owner_fetches_only_gaps_with_fill_key() -> Result<()> {
     let mut group = Group::new("group-fill", 3, 1, 8 * MIB).await?;
-    group.start_members(3, &group.with_fill_key(json!({})));
+    group.start_members(3, &group.with_fill_key(json!({"timeout": LONG_TIMEOUT})));
     for (member, (start, end)) in [(2, 4), (1, 6), (0, 8)].into_iter().enumerate() {
         group.read(member, 0, start * MIB..end * MIB).await?;
     }
@@ -199,7 +202,7 @@ async fn owner_fetches_only_gaps_with_fill_key() -> Result<()> {
 #[tokio::test]
 async fn unlisted_sidecar_reads_through_group_and_warns() -> Result<()> {
     let mut group = Group::new("group-unlisted", 1, 1, MIB).await?;
-    group.start_members(2, &json!({}));
+    group.start_members(2, &json!({"timeout": LONG_TIMEOUT}));
     for member in [0, 1] {
         group.read(member, 0, 0..MIB).await?;
     }
