@@ -106,6 +106,15 @@ impl Dashboard {
                 (figure("Failures/s", |all| all.failures.per_second, format_rate))
                 (figure("p99 latency", |all| all.latency.map(|latency| latency.p99), format_latency))
                 (figure("Received/s", |all| all.received_bytes.per_second, format_byte_rate))
+                @for listener in &report.listeners {
+                    @if let Some(cache) = &listener.cache {
+                        figure {
+                            figcaption { "Cache hits of " (listener.name) }
+                            strong { (cache.format_hit_ratio()) }
+                            span .faint { (format_byte_rate(Some(cache.bytes.total as f64))) " saved" }
+                        }
+                    }
+                }
             }
             @if !report.listeners.is_empty() || report.key_value_store.is_some() { (self.render_table(report, now)) }
         }
@@ -140,8 +149,10 @@ impl Dashboard {
         let is_populated = |index: &usize| {
             rows.iter().any(|row| row.cells.get(*index).is_some_and(|(_, cell)| !cell.is_empty()))
         };
-        let numeric_columns: Vec<usize> =
+        let mut numeric_columns: Vec<usize> =
             (FIRST_NUMERIC_COLUMN..COLUMNS.len()).filter(is_populated).collect();
+        // The last columns can be beyond the right edge of the window.
+        numeric_columns.sort_by_key(|index| !COLUMNS[*index].title.contains("HIT"));
         let omitted = rows.len().saturating_sub(MAX_ROWS);
         html! {
             div .table #listeners {
@@ -261,6 +272,14 @@ mod tests {
         assert!(third.contains("<strong>50<small>") && third.contains("1 min peak 250"), "{third}");
         tokio::time::advance(HISTORY_WINDOW * 2).await;
         assert!(!render(9_000).contains("<polyline"), "history should be reset after a gap");
+    }
+
+    #[test]
+    fn cache_hits_precede_other_columns() {
+        let cache = "sidecar_http_cache_requests_total{listener=\"s3\",result=\"Hit\"} 3\n";
+        let page = Dashboard::default().render("a", &[], || format!("{cache}{}", metrics(1))).unwrap();
+        assert!(page.contains("Cache hits of s3</figcaption><strong>100%"), "{page}");
+        assert!(page.find("HIT").unwrap() < page.find("REQUESTS").unwrap(), "{page}");
     }
 
     #[test]
