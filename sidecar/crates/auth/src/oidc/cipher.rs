@@ -22,6 +22,8 @@ use tokio::time::Instant;
 const MIN_SECRET_LEN: usize = 16;
 /// Maximum number of secrets per file. Decryption tries each in turn.
 const MAX_SECRETS: usize = 4;
+/// The lengths of oauth2-proxy's binary secrets, which are AES keys.
+const BINARY_SECRET_LENS: [usize; 3] = [16, 24, 32];
 const SALT_LEN: usize = 16;
 
 /// Time for the kubelets to deliver an updated Secret to every replica.
@@ -57,8 +59,30 @@ impl KeyContext {
 impl FileContent for CookieCipher {
     const MAX_BYTES: u64 = 4096;
 
-    /// Parses one secret per line. Errors never contain a secret.
+    /// Parses one secret per line, or else one binary secret, which may contain line breaks by chance.
     fn parse(path: &str, bytes: &[u8]) -> Result<Self, Problem> {
+        let is_text = bytes.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+        match Self::parse_lines(path, bytes) {
+            Err(_) if !is_text && BINARY_SECRET_LENS.contains(&bytes.len()) => {
+                Ok(Self { secrets: vec![CookieSecret::new(bytes)], previous_secret_until: None })
+            }
+            result => result,
+        }
+    }
+}
+
+impl CookieSecret {
+    fn new(secret: &[u8]) -> Self {
+        Self {
+            key: Salt::new(HKDF_SHA256, b"sidecar login 1").extract(secret),
+            digest: sha256_digest(secret),
+        }
+    }
+}
+
+impl CookieCipher {
+    /// Parses one secret per line. Errors never contain a secret.
+    fn parse_lines(path: &str, bytes: &[u8]) -> Result<Self, Problem> {
         const REMEDY: &str = "generate one with `openssl rand -hex 32`";
         let lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let mut secrets = Vec::new();
@@ -69,8 +93,7 @@ impl FileContent for CookieCipher {
                 );
                 return Err(Problem::new(message, REMEDY));
             }
-            let key = Salt::new(HKDF_SHA256, b"sidecar login 1").extract(line);
-            secrets.push(CookieSecret { key, digest: sha256_digest(line) });
+            secrets.push(CookieSecret::new(line));
         }
         match secrets.len() {
             0 => Err(Problem::new(format!("{path} has no cookie secret"), REMEDY)),
@@ -81,9 +104,7 @@ impl FileContent for CookieCipher {
             }
         }
     }
-}
 
-impl CookieCipher {
     /// Returns a copy of this cipher that takes over from `previous` after a secret rotation. It keeps
     /// encrypting with the previous secret until all replicas have had time to receive the new one.
     pub(super) fn rotated_from(&self, previous: &Self) -> Self {
