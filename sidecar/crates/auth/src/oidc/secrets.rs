@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use crds::config::{Oidc, ProviderKind};
+use crds::config::{CodeChallengeMethod, Oidc, ProviderKind};
 use sidecar_base::{
     problem::{Problem, ok_or_record},
-    watched_file::{FileContent, WatchedFile},
+    watched_file::{self, FileContent, WatchedFile},
 };
 
 use super::{
@@ -16,7 +16,8 @@ use super::{
 
 pub(super) struct OidcSecrets {
     client_id: WatchedFile<Credential>,
-    client_secret: WatchedFile<Credential>,
+    /// `None` for a public client.
+    client_secret: Option<WatchedFile<Credential>>,
     cookie_secrets: WatchedFile<CookieCipher>,
     /// The cipher built from `cookie_secrets`, including the state of a rotation in progress.
     cipher: ArcSwap<CookieCipher>,
@@ -26,6 +27,7 @@ pub(super) struct OidcSecrets {
 #[derive(Clone)]
 pub(super) struct ClientCredentials {
     pub(super) id: String,
+    /// Empty for a public client.
     pub(super) secret: String,
 }
 
@@ -52,15 +54,14 @@ impl OidcSecrets {
         let files = &settings.client;
         let mut problems = Vec::new();
         let id = ok_or_record(&mut problems, "clientIdFile", WatchedFile::load(&files.client_id_file));
-        let secret =
-            ok_or_record(&mut problems, "clientSecretFile", WatchedFile::load(&files.client_secret_file));
+        let secret = ok_or_record(&mut problems, "clientSecretFile", load_client_secret(settings));
         let cipher =
             ok_or_record(&mut problems, "cookieSecretFile", WatchedFile::load(&files.cookie_secret_file));
         let lacks_key = |secret: &WatchedFile<Credential>| {
             settings.provider().kind == ProviderKind::LoginGov && parse_rsa_key(&secret.current().0).is_none()
         };
         match (id, secret, cipher) {
-            (_, Some(secret), _) if lacks_key(&secret) => {
+            (_, Some(Some(secret)), _) if lacks_key(&secret) => {
                 let message = "login.gov requires an RSA private key of at least 2048 bits";
                 problems.push(Problem::for_field("clientSecretFile", message, "provide one in PEM format"));
                 Err(problems)
@@ -76,7 +77,9 @@ impl OidcSecrets {
     /// Checks the files for changes now.
     pub(super) fn refresh(&self) {
         reload_and_log(&self.client_id);
-        reload_and_log(&self.client_secret);
+        if let Some(secret) = &self.client_secret {
+            reload_and_log(secret);
+        }
         if let Some(new) = reload_and_log(&self.cookie_secrets) {
             self.cipher.store(Arc::new(new.rotated_from(&self.cipher.load())));
         }
@@ -85,12 +88,31 @@ impl OidcSecrets {
     pub(super) fn client_credentials(&self) -> ClientCredentials {
         ClientCredentials {
             id: self.client_id.current().0.clone(),
-            secret: self.client_secret.current().0.clone(),
+            secret: self.client_secret.as_ref().map(|secret| secret.current().0.clone()).unwrap_or_default(),
         }
     }
 
     pub(super) fn cipher(&self) -> Arc<CookieCipher> {
         self.cipher.load_full()
+    }
+}
+
+/// Returns `None` for an empty file, which is how users of oauth2-proxy configure a public client.
+fn load_client_secret(settings: &Oidc) -> Result<Option<WatchedFile<Credential>>, Problem> {
+    let path = &settings.client.client_secret_file;
+    let provider = settings.provider();
+    let may_be_public = settings.oauth2_proxy().is_some()
+        && provider.code_challenge != CodeChallengeMethod::Disabled
+        && provider.kind != ProviderKind::LoginGov
+        && !provider.federated_token;
+    let is_empty =
+        || watched_file::read(path, Credential::MAX_BYTES).is_ok_and(|bytes| bytes.trim_ascii().is_empty());
+    match WatchedFile::load(path) {
+        Err(_) if may_be_public && is_empty() => {
+            tracing::warn!(file = path.as_str(), "the client secret is empty; logging in as a public client");
+            Ok(None)
+        }
+        result => result.map(Some),
     }
 }
 

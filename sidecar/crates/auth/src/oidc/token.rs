@@ -57,7 +57,7 @@ impl TokenRequest<'_> {
             }
             _ => provider.federated_token.then(|| secret.clone()),
         };
-        if assertion.is_none() && !self.endpoints.use_client_secret_post {
+        if assertion.is_none() && !secret.is_empty() && !self.endpoints.use_client_secret_post {
             let encoded = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
             let pair = BASE64.encode(format!("{}:{}", encoded(id), encoded(secret)));
             let response = api.with_authorization("Basic", &pair).post_form(url, self.form).await?;
@@ -75,6 +75,7 @@ impl TokenRequest<'_> {
                     ("client_assertion", assertion.as_str()),
                 ]);
             }
+            None if secret.is_empty() => {}
             None => form.push(("client_secret", secret)),
         }
         api.post_form(url, &form).await
