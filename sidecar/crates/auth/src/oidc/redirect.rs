@@ -10,7 +10,7 @@ const MAX_REDIRECT_TARGET_LEN: usize = 1800;
 
 /// Characters to percent-encode because they are unsafe in a header or URL. Existing escapes are preserved.
 const UNSAFE_CHARS: &AsciiSet =
-    &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`').add(b'{').add(b'|').add(b'}');
+    &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`').add(b'{').add(b'|').add(b'}').add(b'\\');
 
 /// Like [`sanitize_target`], but drops the query if it makes the target too long.
 pub(super) fn sanitize_target_or_path(text: &str, hosts: &[RedirectHost]) -> Option<String> {
@@ -20,14 +20,15 @@ pub(super) fn sanitize_target_or_path(text: &str, hosts: &[RedirectHost]) -> Opt
 /// Returns the target encoded for a `Location` header, or `None` if it could be an open redirect. Browsers
 /// treat `//` and `\` as the start of a host, and strip control characters before parsing.
 pub(super) fn sanitize_target(text: &str, hosts: &[RedirectHost]) -> Option<String> {
-    if text.len() > MAX_REDIRECT_TARGET_LEN
-        || text.chars().any(|character| character.is_control() || character == '\\')
-    {
+    let has_backslash = text.split(['?', '#']).next()?.contains('\\');
+    if text.len() > MAX_REDIRECT_TARGET_LEN || has_backslash || text.contains(char::is_control) {
         return None;
     }
     let encoded = utf8_percent_encode(text, UNSAFE_CHARS).to_string();
     let is_path = text.starts_with('/') && !text.starts_with("//");
-    let is_listed = || encoded.parse().is_ok_and(|url: HttpUrl| hosts.iter().any(|host| host.matches(&url)));
+    let without_fragment = encoded.split('#').next()?;
+    let is_listed =
+        || without_fragment.parse().is_ok_and(|url: HttpUrl| hosts.iter().any(|host| host.matches(&url)));
     (encoded.len() <= MAX_REDIRECT_TARGET_LEN && (is_path || is_listed())).then_some(encoded)
 }
 
