@@ -87,16 +87,20 @@ impl<'a> BrowserRequest<'a> {
 
     /// Returns the cookie name and attributes to use for this request.
     pub(super) fn cookie_jar(self) -> CookieJar {
-        CookieJar {
+        let jar = CookieJar {
             name: cookie_name(self.settings).to_owned(),
             domain: self.cookie_domain().map(ToString::to_string),
-            secure: self.is_secure(),
+            secure: true,
             attributes: self
                 .settings
                 .oauth2_proxy()
                 .map(|proxy| CookieAttributes::new(&proxy.cookies))
                 .unwrap_or_default(),
-        }
+        };
+        // Auth subrequests often lack the scheme, but a browser sends the secure cookie only over HTTPS.
+        let secure = self.is_secure()
+            || self.settings.oauth2_proxy().is_some() && jar.read_session(self.context.request).is_some();
+        CookieJar { secure, ..jar }
     }
 
     fn cookie_domain(self) -> Option<&'a DnsName> {
