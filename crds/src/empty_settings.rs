@@ -40,7 +40,7 @@ const FEATURE_SETTINGS: [(&str, &[&str]); 22] = [
     ("spec.http", &["accessLog", "cache", "service", "tracing"]),
     ("spec.http.authentication", &["apiKeys", "basic", "external", "jwt", "oidc"]),
     ("spec.http.authentication.oidc", &["bearerTokens", "oauth2Proxy"]),
-    ("spec.http.authentication.oidc.oauth2Proxy", &["allowedEmails", "signInPage"]),
+    ("spec.http.authentication.oidc.oauth2Proxy", &["allowedEmails", "redisSessions", "signInPage"]),
     ("spec.http.cache", &["fill", "group", "local"]),
     ("spec.http.health", &["grpc", "path"]),
     ("spec.http.routes", &["retry", "sessionPersistence", "splitBy"]),

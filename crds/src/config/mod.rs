@@ -47,7 +47,8 @@ pub use kv::{KvCertificate, KvIdentity, KvPeers, KvStore, SnapshotDirectory};
 pub use mesh::{Mesh, MeshPort, MeshProtocol, MeshService};
 pub use oauth2_proxy::{
     AllowedEmails, CodeChallengeMethod, GitlabProject, GoogleDefaultCredentials, LoginCookies, LoginHeaders,
-    LoginProvider, Oauth2Proxy, ProviderKind, RequiredMembership, SameSite, SignInPage, SkipRoute,
+    LoginProvider, Oauth2Proxy, ProviderKind, RedisSessions, RequiredMembership, SameSite, SignInPage,
+    SkipRoute,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

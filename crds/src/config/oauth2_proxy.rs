@@ -39,6 +39,10 @@ pub struct Oauth2Proxy {
     #[serde(skip_serializing_if = "is_default")]
     pub cookies: LoginCookies,
 
+    /// Stores sessions in Redis instead of cookies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub redis_sessions: Option<RedisSessions>,
+
     /// Headers that identify the user.
     #[serde(skip_serializing_if = "is_default")]
     pub headers: LoginHeaders,
@@ -58,6 +62,11 @@ pub struct Oauth2Proxy {
     /// Requests that skip authentication.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skip_routes: Vec<SkipRoute>,
+
+    /// Applies `skipRoutes` to the X-Forwarded-Uri and X-Forwarded-Method of a trusted proxy's auth
+    /// subrequests. The proxy must overwrite both headers, or clients can skip authentication.
+    #[serde(skip_serializing_if = "is_default")]
+    pub trust_forwarded_uri: bool,
 
     /// Client networks that skip authentication.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -81,7 +90,7 @@ pub struct Oauth2Proxy {
     #[serde(skip_serializing_if = "is_default")]
     pub reject_invalid_tokens: bool,
 
-    /// Paths of the health checks. Defaults to /ping and /ready.
+    /// Paths of the health checks. The second one also checks `redisSessions`. Defaults to /ping and /ready.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub health_paths: Vec<String>,
 
@@ -320,6 +329,47 @@ pub struct LoginCookies {
     pub max_logins: Option<u8>,
 }
 
+/// The Redis or Valkey servers that store sessions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RedisSessions {
+    /// File with the `redis://`, `rediss://` or `unix://` URL of the server, which may include credentials.
+    /// For Sentinel or a cluster, list one URL per line.
+    #[schemars(length(min = 1, max = 1024))]
+    pub urls_file: String,
+
+    /// User name, which overrides the one in the URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub username: Option<String>,
+
+    /// File with the password, which overrides the one in the URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub password_file: Option<String>,
+
+    /// Treats the URLs as nodes of a Redis Cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cluster: bool,
+
+    /// Treats the URLs as Sentinels, and uses the master with this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sentinel_master: Option<String>,
+
+    /// File with the password of the Sentinels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub sentinel_password_file: Option<String>,
+
+    /// PEM file with CAs to trust in addition to the system's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub ca_file: Option<String>,
+
+    /// Does not verify the servers' certificates.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub insecure_skip_verify: bool,
+}
+
 /// A value of the SameSite cookie attribute.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
@@ -401,6 +451,10 @@ pub struct SignInPage {
     /// HTML below the button.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub footer: Option<String>,
+
+    /// Shows the page only at the `sign_in` endpoint. Other pages redirect to the provider.
+    #[serde(skip_serializing_if = "is_default")]
+    pub endpoint_only: bool,
 }
 
 impl ProviderKind {

@@ -22,6 +22,17 @@ pub struct AuthContext<'a> {
     pub is_public: bool,
     /// Whether the request has already awaited an [`AuthCheck::Pending`] future.
     pub has_awaited_pending_check: bool,
+    /// The result of [`Authenticator::load_session`](crate::Authenticator::load_session).
+    pub stored_session: Option<&'a StoredSession>,
+}
+
+/// The result of loading a request's session from a session store.
+#[derive(Debug, Clone)]
+pub enum StoredSession {
+    /// Holds the encrypted session.
+    Found(Rc<str>),
+    Missing,
+    Unavailable,
 }
 
 /// A decision, or a future to await before deciding.
@@ -62,7 +73,7 @@ pub enum AuthMethod {
     ApiKey,
     Password,
     /// An OIDC session. Holds the new encrypted session if a refresh has replaced the one in the request's
-    /// cookie.
+    /// cookie, or the one from the session store.
     Session(Option<Rc<str>>),
     /// A bearer token that an OIDC client accepted in place of a session.
     OidcToken,

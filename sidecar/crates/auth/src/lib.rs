@@ -23,6 +23,7 @@ mod tests;
 use std::{any::Any, sync::Arc, time::Duration};
 
 use crds::config::Authentication;
+use futures::future::LocalBoxFuture;
 use sidecar_base::problem::{Problem, ok_or_record};
 use sidecar_http_types::{message::RequestHead, reply::Rejection};
 use tokio::time::{sleep, timeout};
@@ -38,7 +39,7 @@ use self::{
     rules::AllowRules,
 };
 pub use self::{
-    decision::{AuthCheck, AuthContext, AuthDecision, AuthMethod},
+    decision::{AuthCheck, AuthContext, AuthDecision, AuthMethod, StoredSession},
     jwt::{DESCRIPTORS, JwksRegistry, TokenCache},
     oidc::{DESCRIPTORS as LOGIN_DESCRIPTORS, OidcClients, oauth2_proxy::command as oauth2_proxy},
 };
@@ -211,6 +212,11 @@ impl Authenticator {
         AuthContext { is_public, ..context }
     }
 
+    /// Starts loading the request's session if it is in a session store. [`Self::check`] needs the result.
+    pub fn load_session(&self, context: &AuthContext<'_>) -> Option<LocalBoxFuture<'static, StoredSession>> {
+        oidc::load_session(self.oidc.as_ref()?, context)
+    }
+
     /// Authenticates the request and applies the allow rules.
     pub fn check(&self, context: &AuthContext<'_>, token_cache: &mut TokenCache) -> AuthCheck<'_> {
         if let Some(oidc) = &self.oidc
@@ -287,6 +293,7 @@ impl Authenticator {
         match self.oidc.as_ref().map(|oidc| (oidc, oidc.lookup_session(context))) {
             None | Some((_, SessionLookup::Unauthenticated(_))) => {}
             Some((_, SessionLookup::Refreshing(renewal))) => return Some(AuthCheck::Pending(renewal)),
+            Some((_, SessionLookup::Unavailable(rejection))) => return Some(AuthCheck::deny(rejection)),
             Some((oidc, SessionLookup::Authenticated(user))) => {
                 return Some(self.authorize_user(oidc, context, &user));
             }

@@ -20,6 +20,7 @@ fn auth_status(settings: &Authentication, headers: &str, identity: Option<&Certi
         from_trusted_proxy: false,
         is_public: false,
         has_awaited_pending_check: false,
+        stored_session: None,
     };
     match authenticator.check(&context, &mut TokenCache::default()) {
         AuthCheck::Ready(AuthDecision::Allow(_)) => 200,

@@ -95,6 +95,10 @@ impl JwksRegistry {
         Ok(RemoteEndpoint::new(url, tls, Arc::clone(&self.0.dns)))
     }
 
+    pub(crate) fn dns(&self) -> Arc<dyn DnsResolver> {
+        Arc::clone(&self.0.dns)
+    }
+
     /// Keeps all key sets up to date until the future is dropped.
     pub(crate) async fn watch(self) {
         let files = self.clone();

@@ -18,7 +18,8 @@ const SECURE_PREFIXES: [&str; 2] = ["__Host-", "__Secure-"];
 /// Maximum length of the value in one session cookie. Browsers limit a cookie's name and value to 4,096 bytes
 /// in total.
 const COOKIE_CHUNK_LEN: usize = 3900;
-const MAX_COOKIE_CHUNKS: usize = 4;
+/// The count is stored as one digit.
+const MAX_COOKIE_CHUNKS: usize = 9;
 /// Maximum length of an encrypted session that fits into cookies.
 pub(super) const MAX_SESSION_LEN: usize = MAX_COOKIE_CHUNKS * COOKIE_CHUNK_LEN;
 

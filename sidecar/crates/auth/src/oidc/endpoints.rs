@@ -4,20 +4,22 @@
 use std::sync::Arc;
 
 use crds::config::{Oauth2Proxy, Oidc};
+use futures::future::LocalBoxFuture;
 use http::StatusCode;
 use sidecar_http_types::reply::{LocalReply, Rejection, TEXT_CONTENT_TYPE};
 
 use super::{
     OidcClient, SessionLookup, SessionUser, WWW_AUTHENTICATE_CHALLENGE, login,
-    oauth2_proxy::{access::claims_match_query_allowlists, exemptions::is_trusted_client},
+    oauth2_proxy::access::{claims_match_query_allowlists, merge_repeated_allowlists},
     pages::{ErrorPages, JSON_CONTENT_TYPE, sign_in_page, with_json},
     redirect::redirect_response,
     request::{
         BrowserRequest, CALLBACK_SUFFIX, endpoint_name, redirect_path, split_path_and_query, without_port,
     },
     sign_out::sign_out,
+    store::SessionEntry,
 };
-use crate::{AuthCheck, AuthContext, AuthMethod, rules::AllowRules};
+use crate::{AuthCheck, AuthContext, AuthDecision, AuthMethod, StoredSession, rules::AllowRules};
 
 const DEFAULT_HEALTH_PATHS: [&[u8]; 2] = [b"/ping", b"/ready"];
 
@@ -70,6 +72,20 @@ pub(crate) fn match_endpoint(oidc: &OidcClient, context: &AuthContext<'_>) -> Op
     }
 }
 
+/// Starts loading the request's session from the store, if it has one there and needs it.
+pub(crate) fn load_session(
+    oidc: &Arc<OidcClient>,
+    context: &AuthContext<'_>,
+) -> Option<LocalBoxFuture<'static, StoredSession>> {
+    let entry = SessionEntry::for_request(oidc, context)?;
+    let may_refresh = match match_endpoint(oidc, context) {
+        None | Some(OidcEndpoint::UserInfo | OidcEndpoint::Auth | OidcEndpoint::ForwardAuth) => true,
+        Some(OidcEndpoint::Callback | OidcEndpoint::SignOut) => false,
+        Some(_) => return None,
+    };
+    Some(Box::pin(entry.load(may_refresh)))
+}
+
 /// Returns `true` if callbacks may arrive below the prefix, because a proxy rewrites the redirect URL's path.
 fn serves_default_callback(settings: &Oidc) -> bool {
     let is_default = |path: &str| {
@@ -101,27 +117,26 @@ pub(crate) fn serve<'a>(
 ) -> AuthCheck<'a> {
     let request = oidc.browser_request(context);
     match endpoint {
-        OidcEndpoint::StaticPage(text) => {
-            AuthCheck::respond(LocalReply::ok(TEXT_CONTENT_TYPE, text.to_owned()))
-        }
+        OidcEndpoint::StaticPage(text) => serve_static_page(oidc, context, text),
         OidcEndpoint::HttpsRedirect(port) => AuthCheck::respond(https_redirect(request, port)),
         OidcEndpoint::Callback => login::handle_callback(oidc, request, rules),
         OidcEndpoint::Start | OidcEndpoint::SignIn | OidcEndpoint::SignOut => {
             serve_redirect(oidc, endpoint, request)
         }
         OidcEndpoint::UserInfo | OidcEndpoint::Auth | OidcEndpoint::ForwardAuth => {
-            // Only the client's address can exempt a request to the auth endpoint, because its path says
-            // nothing about the page that is being authorized.
             let is_exempt = match endpoint {
                 OidcEndpoint::ForwardAuth => context.is_public,
+                // The auth endpoint's own path says nothing about the page that is being authorized.
                 OidcEndpoint::Auth => {
-                    oidc.settings.oauth2_proxy().is_some_and(|proxy| is_trusted_client(proxy, context))
+                    let is_preflight = oidc.is_oauth2_proxy() && context.request.method() == b"OPTIONS";
+                    context.is_public && (is_preflight || oidc.is_exempt(context))
                 }
                 _ => false,
             };
             let user = oidc.lookup_bearer(context).or_else(|| match oidc.lookup_session(context) {
                 SessionLookup::Unauthenticated(_) => None,
                 SessionLookup::Refreshing(refresh) => Some(Err(AuthCheck::Pending(refresh))),
+                SessionLookup::Unavailable(rejection) => Some(Err(AuthCheck::deny(rejection))),
                 SessionLookup::Authenticated(user) => Some(Ok(user)),
             });
             let check_rules = |user: SessionUser| match oidc.allows(&user.session, rules) {
@@ -161,7 +176,7 @@ pub(crate) fn challenge(
             AuthCheck::deny(with_json(rejection()))
         }
         Some(_) if context.request.is_grpc() => AuthCheck::deny(rejection()),
-        Some(Oauth2Proxy { sign_in_page: Some(page), .. }) => {
+        Some(Oauth2Proxy { sign_in_page: Some(page), .. }) if !page.endpoint_only => {
             AuthCheck::respond(sign_in_page(request, page, StatusCode::FORBIDDEN, &request.current_page()))
         }
         _ => login::start(oidc, request, request.current_page()),
@@ -180,6 +195,23 @@ pub(crate) fn deny_user(
         _ if has_token => Rejection::Forbidden { has_token },
         _ => ErrorPages::new(oidc.browser_request(context)).forbidden(user.session.account_name()),
     })
+}
+
+/// Serves a static page. The readiness check also requires the session store to respond.
+fn serve_static_page(oidc: &OidcClient, context: &AuthContext<'_>, text: &str) -> AuthCheck<'static> {
+    let page = LocalReply::ok(TEXT_CONTENT_TYPE, text.to_owned());
+    let ready_path = oidc.settings.oauth2_proxy().and_then(|proxy| proxy.health_paths.get(1));
+    let ready_path = ready_path.map_or(DEFAULT_HEALTH_PATHS[1], String::as_bytes);
+    let (path, _) = split_path_and_query(context.request);
+    let Some(store) = oidc.store.clone().filter(|_| path == ready_path) else {
+        return AuthCheck::respond(page);
+    };
+    AuthCheck::Pending(Box::pin(async move {
+        Some(match store.ping().await {
+            Ok(()) => AuthDecision::Respond(page),
+            Err(error) => AuthDecision::Deny(Rejection::AuthUnavailable(error.to_string())),
+        })
+    }))
 }
 
 /// Serves an endpoint that ends with a redirect to the requested target.
@@ -225,7 +257,12 @@ fn identify_user(
     user: &SessionUser,
 ) -> AuthCheck<'static> {
     let session = &user.session;
-    if !claims_match_query_allowlists(split_path_and_query(context.request).1, &session.identity_claims()) {
+    let (_, query) = split_path_and_query(context.request);
+    let merged = oidc.is_oauth2_proxy().then(|| merge_repeated_allowlists(query));
+    if !claims_match_query_allowlists(
+        merged.as_ref().map_or(query, String::as_bytes),
+        &session.identity_claims(),
+    ) {
         return deny_user(oidc, context, user);
     }
     let cookies = user.set_cookies.as_deref().unwrap_or_default();

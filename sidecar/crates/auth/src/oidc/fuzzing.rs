@@ -11,6 +11,7 @@ use sidecar_http_types::message::RequestHead;
 use super::{
     attempt::LoginAttempt,
     cipher::{CookieCipher, KeyContext},
+    compression,
     cookies::{CookieJar, DEFAULT_COOKIE_NAME, strip_oidc_cookies},
     login::CallbackParams,
     redirect::sanitize_target,
@@ -53,7 +54,7 @@ pub fn login_cookies(bytes: &[u8]) {
 /// Checks that a session survives a serialization round trip, and that an empty `state` matches no real
 /// attempt.
 pub fn login_session(bytes: &[u8]) {
-    if let Some(session) = Session::parse(bytes) {
+    if let Some(session) = compression::decode(bytes) {
         assert_eq!(Session::parse(&serde_json::to_vec(&session).unwrap()), Some(session));
     }
     if let Ok(attempt) = serde_json::from_slice::<LoginAttempt>(bytes) {

@@ -17,12 +17,13 @@ use super::{
     error_response::{IssuerError, issuer_failure},
     identity::IssuedIdentity,
     issuer::CodeExchange,
-    pages::ErrorPages,
+    pages::{ErrorPages, with_sign_in_link},
     redirect::redirect_response,
     request::{BrowserRequest, split_path_and_query},
-    session::is_email_unverified,
+    session::{Session, is_email_unverified},
     sign_out::sign_out_query,
     stats::LoginOutcome,
+    store::SessionEntry,
 };
 use crate::{AuthCheck, AuthDecision, jwt::unix_time_secs, rules::AllowRules};
 
@@ -44,6 +45,7 @@ struct Callback {
     pages: ErrorPages,
     jar: CookieJar,
     previous_chunks: usize,
+    previous_entry: Option<SessionEntry>,
     /// The `Set-Cookie` line that deletes the attempt.
     clear_attempt: String,
     target: String,
@@ -88,7 +90,8 @@ pub(super) fn start(
         login_timeout_secs(&oidc.settings),
         &mut cookies,
     );
-    AuthCheck::respond(redirect_response(&authorization_url(oidc, &endpoints, &attempt), &cookies))
+    let url = authorization_url(oidc, &endpoints, &attempt);
+    AuthCheck::respond(with_sign_in_link(redirect_response(&url, &cookies), &url))
 }
 
 fn authorization_url(oidc: &OidcClient, endpoints: &IssuerEndpoints, attempt: &LoginAttempt) -> String {
@@ -182,6 +185,7 @@ pub(super) fn handle_callback(
         oidc: Arc::clone(oidc),
         pages: ErrorPages::new(request),
         previous_chunks: jar.chunk_count(head),
+        previous_entry: SessionEntry::for_request(oidc, request.context),
         jar,
         clear_attempt,
         target,
@@ -203,7 +207,7 @@ pub(super) fn handle_callback(
     let rules = Arc::clone(rules);
     AuthCheck::Pending(Box::pin(async move {
         let user = task.await.unwrap_or_else(|_| Err(issuer_failure(SHUTTING_DOWN)));
-        let response = user.and_then(|user| callback.complete(user, &rules));
+        let response = async { callback.complete(user?, &rules).await }.await;
         Some(AuthDecision::Respond(response.unwrap_or_else(|error| callback.fail(&error))))
     }))
 }
@@ -290,7 +294,7 @@ impl CallbackParams {
 
 impl Callback {
     /// Creates the user's session, and logs the outcome.
-    fn complete(&self, user: IssuedIdentity, rules: &AllowRules) -> Result<LocalReply, IssuerError> {
+    async fn complete(&self, user: IssuedIdentity, rules: &AllowRules) -> Result<LocalReply, IssuerError> {
         let oidc = &self.oidc;
         let is_oauth2_proxy = oidc.settings.oauth2_proxy().is_some();
         warn_about_missing_data(&oidc.settings, &user);
@@ -315,9 +319,7 @@ impl Callback {
                 )
             }
             _ => {
-                let encrypted = oidc
-                    .encrypt_session(&session)
-                    .ok_or_else(|| issuer_failure("failed to generate random bytes"))?;
+                let encrypted = self.save(&session).await?;
                 let cookies =
                     self.jar.set_session(&encrypted, oidc.session_policy.lifetime_secs, self.previous_chunks);
                 let text = "the session is too large for cookies; configure the issuer to omit claims, or disable token forwarding";
@@ -337,6 +339,21 @@ impl Callback {
             }
         }
         Ok(response)
+    }
+
+    /// Saves a new session, and returns the value of its cookie.
+    async fn save(&self, session: &Session) -> Result<String, IssuerError> {
+        let oidc = &self.oidc;
+        let Some(store) = &oidc.store else {
+            return oidc
+                .encrypt_session(session)
+                .ok_or_else(|| issuer_failure("failed to generate random bytes"));
+        };
+        // Otherwise, a copy of the replaced cookie would outlive the next sign-out.
+        if let Some(previous) = &self.previous_entry {
+            previous.delete().await.map_err(|error| issuer_failure(error.to_string()))?;
+        }
+        store.create(oidc, session).await
     }
 
     fn fail(&self, error: &IssuerError) -> LocalReply {

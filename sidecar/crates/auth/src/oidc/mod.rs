@@ -1,13 +1,14 @@
 //! Browser login with the OpenID Connect authorization code flow: the login flow, session lookup and refresh,
 //! and the `/oauth2/` endpoints, which are compatible with oauth2-proxy.
 //!
-//! The sidecar keeps no long-lived user state: sessions are stored in encrypted cookies. Requests to the
-//! issuer run as tasks on the control runtime, so they finish even if the browser disconnects.
+//! The sidecar keeps no long-lived user state: sessions are stored in encrypted cookies or in Redis. Requests
+//! to the issuer run as tasks on the control runtime, so they finish even if the browser disconnects.
 
 mod api;
 mod attempt;
 mod bearer;
 mod cipher;
+mod compression;
 mod cookies;
 mod discovery;
 mod endpoints;
@@ -28,6 +29,7 @@ mod session;
 mod sign_out;
 mod signing;
 mod stats;
+mod store;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -50,7 +52,7 @@ use sidecar_core::shared_store::SharedStore;
 use sidecar_http_types::{message::RequestHead, reply::Rejection};
 use tokio::runtime::Handle;
 
-pub(super) use self::endpoints::{challenge, deny_user, match_endpoint, serve};
+pub(super) use self::endpoints::{challenge, deny_user, load_session, match_endpoint, serve};
 pub use self::stats::DESCRIPTORS;
 use self::{
     bearer::{BearerError, BearerVerifier, find_token},
@@ -69,9 +71,10 @@ use self::{
     secrets::OidcSecrets,
     session::{Session, SessionPolicy, SessionStatus},
     stats::{LoginOutcome, LoginStats},
+    store::SessionStore,
 };
 use super::{
-    AuthCheck, AuthContext, AuthDecision, AuthMethod, AuthorizedClient,
+    AuthCheck, AuthContext, AuthDecision, AuthMethod, AuthorizedClient, StoredSession,
     jwt::{JwksRegistry, unix_time_secs},
     rules::AllowRules,
 };
@@ -80,9 +83,9 @@ use super::{
 /// The chain grows when a browser keeps sending its original cookie.
 const MAX_REFRESH_CHAIN_LEN: usize = 8;
 
-/// Maximum length of an encrypted session that keeps its ID token only as a logout hint. The response that
-/// sets it must fit into nginx's default 4 KB buffer for headers.
-const MAX_SESSION_LEN_WITH_HINT: usize = 3400;
+/// A longer encrypted session is compressed, and then loses an ID token that is only a logout hint. The
+/// response that sets it should fit into nginx's default 4 KB buffer for headers.
+const PREFERRED_SESSION_LEN: usize = 3400;
 
 pub(super) const WWW_AUTHENTICATE_CHALLENGE: &str = "Cookie realm=\"sidecar\"";
 
@@ -105,6 +108,7 @@ pub(super) struct OidcClient {
     routes: RoutePatterns,
     headers: HeaderOptions,
     stats: LoginStats,
+    store: Option<SessionStore>,
     refreshes: RefreshCache,
     coordinator: RefreshCoordinator,
     control_runtime: Handle,
@@ -118,6 +122,8 @@ pub(super) enum SessionLookup {
     Authenticated(SessionUser),
     /// The session is being refreshed. The request is checked again afterwards.
     Refreshing(LocalBoxFuture<'static, Option<AuthDecision>>),
+    /// The session store has failed.
+    Unavailable(Rejection),
 }
 
 /// An authenticated user. A bearer token or a password is represented by an equivalent session.
@@ -149,8 +155,11 @@ impl OidcClients {
         let oidc = self
             .clients
             .get_or_try_insert_with(key, || OidcClient::new(settings, rule_claims, key_sets, coordinator))?;
-        // Run discovery now, so that issuer problems are logged before the first login.
+        // Contact the issuer and the store now, so that problems are logged before the first login.
         oidc.spawn_discovery();
+        if let Some(store) = oidc.store.clone() {
+            oidc.control_runtime.spawn(store.ping());
+        }
         Ok(oidc)
     }
 
@@ -219,7 +228,8 @@ impl OidcClient {
         key_sets: &JwksRegistry,
         coordinator: RefreshCoordinator,
     ) -> Result<Self, Vec<Problem>> {
-        let runtime = Handle::try_current();
+        let runtime = Handle::try_current()
+            .map_err(|_| vec![Problem::new("no async runtime is available for OIDC", REPORT_BUG_REMEDY)])?;
         let session_policy = SessionPolicy::new(settings, rule_claims);
         let standard = Oauth2Proxy::default();
         let proxy = settings.oauth2_proxy().unwrap_or(&standard);
@@ -230,6 +240,10 @@ impl OidcClient {
             .chain((!proxy.allowed_groups.is_empty()).then(|| "groups".to_owned()));
         let issuer =
             IssuerClient::new(settings, key_sets, session_policy.claims.clone(), access_claims.collect());
+        let store = proxy
+            .redis_sessions
+            .as_ref()
+            .map(|redis| SessionStore::new(redis, key_sets.dns(), runtime.clone()));
         let to_list = |problem| vec![problem];
         Ok(Self {
             issuer: issuer.map_err(to_list)?,
@@ -243,9 +257,8 @@ impl OidcClient {
             settings: settings.clone(),
             refreshes: RefreshCache::default(),
             coordinator,
-            control_runtime: runtime.map_err(|_| {
-                vec![Problem::new("no async runtime is available for OIDC", REPORT_BUG_REMEDY)]
-            })?,
+            store: store.transpose().map_err(to_list)?,
+            control_runtime: runtime,
         })
     }
 
@@ -260,8 +273,9 @@ impl OidcClient {
 
     /// Returns `true` if the request needs no authentication because of its path or its client's address.
     pub(super) fn is_exempt(&self, context: &AuthContext<'_>) -> bool {
-        let is_exempt =
-            |proxy: &Oauth2Proxy| self.routes.skips(proxy, context) || is_trusted_client(proxy, context);
+        let is_exempt = |proxy: &Oauth2Proxy| {
+            self.routes.skips(proxy, self.browser_request(context)) || is_trusted_client(proxy, context)
+        };
         self.settings.oauth2_proxy().is_some_and(is_exempt)
     }
 
@@ -273,6 +287,9 @@ impl OidcClient {
     /// Looks up the request's session and refreshes it if needed. If the browser still sends a cookie from
     /// before an earlier refresh, the result of that refresh is used, and is refreshed again if it is due.
     pub(super) fn lookup_session(self: &Arc<Self>, context: &AuthContext<'_>) -> SessionLookup {
+        if let Some(stored) = context.stored_session {
+            return store::lookup(self, context, stored);
+        }
         let jar = self.browser_request(context).cookie_jar();
         let Some(cookie) = jar.read_session(context.request) else {
             return SessionLookup::Unauthenticated(None);
@@ -351,13 +368,19 @@ impl OidcClient {
         context: &AuthContext<'_>,
         refreshed: Option<&Rc<str>>,
     ) -> Option<SessionUser> {
-        let session = match refreshed {
-            Some(encrypted) => self.decrypt_session(encrypted.as_bytes())?,
+        let latest = match context.stored_session {
+            Some(StoredSession::Found(value)) => Some(value),
+            _ => refreshed,
+        };
+        let session = match latest {
+            Some(encrypted) => self
+                .decrypt_session(encrypted.as_bytes())
+                .or_else(|| store::decrypt_session(self, context, encrypted))?,
             None => self.decrypt_session(
                 &self.browser_request(context).cookie_jar().read_session(context.request)?,
             )?,
         };
-        Some(SessionUser { session, set_cookies: None, method: AuthMethod::Session(refreshed.cloned()) })
+        Some(SessionUser { session, set_cookies: None, method: AuthMethod::Session(latest.cloned()) })
     }
 
     /// Returns the user in the request's cookie unless the session has expired. Never refreshes it.
@@ -525,8 +548,28 @@ impl OidcClient {
         }
     }
 
-    /// Redeems the session's refresh token and updates the user's claims.
+    /// Refreshes a session that is stored in cookies.
     async fn refresh_session(&self, cookie_digest: &[u8; 32], session: Session) -> RefreshOutcome {
+        let session = Session { previous_cookie_id: Some(cookie_id(cookie_digest)), ..session };
+        let outcome = self.redeem_refresh_token(session, |session| self.encrypt_session(&session)).await;
+        if let RefreshOutcome::Refreshed(encrypted) = &outcome
+            && encrypted.len() > MAX_SESSION_LEN
+        {
+            tracing::warn!(
+                bytes = encrypted.len(),
+                "refreshed session is too large for cookies, so the browser keeps the previous one; \
+                 configure the issuer to omit claims, or disable token forwarding"
+            );
+        }
+        outcome
+    }
+
+    /// Redeems the session's refresh token and updates the user's claims.
+    async fn redeem_refresh_token(
+        &self,
+        session: Session,
+        encrypt: impl FnOnce(Session) -> Option<String>,
+    ) -> RefreshOutcome {
         let client = self.secrets.client_credentials();
         let token = session.refresh_token.as_deref();
         let result = self.issuer.refresh(&client, token.unwrap_or_default(), session.subject()).await;
@@ -546,30 +589,24 @@ impl OidcClient {
                 return RefreshOutcome::Failed;
             }
         };
-        let session = Session {
-            previous_cookie_id: Some(cookie_id(cookie_digest)),
-            ..self.session_policy.update_session(session, user, unix_time_secs())
-        };
-        let Some(encrypted) = self.encrypt_session(&session) else { return RefreshOutcome::Failed };
-        if encrypted.len() > MAX_SESSION_LEN {
-            tracing::warn!(
-                bytes = encrypted.len(),
-                "refreshed session is too large for cookies, so the browser keeps the previous one; \
-                 configure the issuer to omit claims, or disable token forwarding"
-            );
-        }
-        RefreshOutcome::Refreshed(encrypted)
+        let session = self.session_policy.update_session(session, user, unix_time_secs());
+        encrypt(session).map_or(RefreshOutcome::Failed, RefreshOutcome::Refreshed)
     }
 
     fn decrypt_session(&self, value: &[u8]) -> Option<Session> {
-        Session::parse(&self.decrypt("session", value)?)
+        compression::decode(&self.decrypt("session", value)?)
     }
 
-    /// Encrypts a session. Drops the ID token from a large one if it is only a logout hint.
+    /// Encrypts a session for a cookie. A small one is not compressed, which saves work on every request.
     fn encrypt_session(&self, session: &Session) -> Option<String> {
-        let encrypted = self.encrypt("session", &serde_json::to_vec(session).ok()?)?;
+        let mut encrypted = self.encrypt("session", &serde_json::to_vec(session).ok()?)?;
+        if encrypted.len() > PREFERRED_SESSION_LEN
+            && let Some(compressed) = compression::compress(session)
+        {
+            encrypted = self.encrypt("session", &compressed)?;
+        }
         let has_hint = session.id_token.is_some() && !self.session_policy.requires_id_token;
-        if has_hint && encrypted.len() > MAX_SESSION_LEN_WITH_HINT {
+        if has_hint && encrypted.len() > PREFERRED_SESSION_LEN {
             return self.encrypt_session(&Session { id_token: None, ..session.clone() });
         }
         Some(encrypted)

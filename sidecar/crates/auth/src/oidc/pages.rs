@@ -63,6 +63,14 @@ impl ErrorPages {
         page_reply(StatusCode::FORBIDDEN, html, &text, cookies)
     }
 
+    /// Reports that the session could not be ended on the server.
+    pub(super) fn sign_out_error(&self, reason: &str, cookies: &str) -> LocalReply {
+        let text = format!("This browser is signed out, but its session was not revoked: {reason}");
+        let html =
+            self.is_html.then(|| document("Sign-out incomplete", &format!("<p>{}</p>", escape(&text))));
+        page_reply(StatusCode::SERVICE_UNAVAILABLE, html, &text, cookies)
+    }
+
     /// Rejects a request of a user whom no rule allows.
     pub(super) fn forbidden(&self, account: &str) -> Rejection {
         let html = self.is_html.then(|| self.denied_html(account, "this account may not open this page", ""));
@@ -108,6 +116,14 @@ pub(super) fn sign_in_page(
     let [banner, footer] = [&page.banner, &page.footer].map(|html| html.as_deref().unwrap_or_default());
     let body = format!("<div>{banner}</div>\n<p>{}</p>\n<footer>{footer}</footer>", link(&url, &label));
     page_reply(status, Some(document("Sign in", &body)), "", "")
+}
+
+/// Adds a link to a redirect. A proxy that uses it as an error page keeps its own status, so the browser does
+/// not follow it.
+pub(super) fn with_sign_in_link(redirect: LocalReply, url: &str) -> LocalReply {
+    let page =
+        LocalReply::ok(HTML_CONTENT_TYPE, document("Sign in", &format!("<p>{}</p>", link(url, "Sign in"))));
+    LocalReply { status: redirect.status, extra_headers: redirect.extra_headers, ..page }
 }
 
 /// Gives a rejection the empty JSON object that oauth2-proxy sends to API clients.

@@ -25,7 +25,7 @@ const MAX_CACHED_REFRESHES: usize = 2048;
 
 /// The result of refreshing a session.
 pub(super) enum RefreshOutcome {
-    /// The refresh succeeded. Holds the new session, encrypted for a cookie.
+    /// The refresh succeeded. Holds the new session, encrypted for a cookie or the session store.
     Refreshed(String),
     Rejected,
     /// The refresh failed, but the issuer did not reject the refresh token. The session continues unchanged.

@@ -8,11 +8,13 @@ use form_urlencoded::Serializer;
 use http::StatusCode;
 
 use super::{
-    OidcClient,
+    OidcClient, PREFERRED_SESSION_LEN,
     api::{append_query, encode_component, origin},
     discovery::IssuerEndpoints,
+    pages::ErrorPages,
     redirect::redirect_response,
     request::BrowserRequest,
+    store::{SessionEntry, StoreUnavailable},
 };
 use crate::{AuthCheck, AuthDecision};
 
@@ -34,6 +36,28 @@ pub(super) fn sign_out(
     target: Option<String>,
 ) -> AuthCheck<'static> {
     let cookies = request.cookie_jar().clear(request.context.request);
+    let redirect = log_out_at_issuer(oidc, request, target, cookies.clone());
+    let Some(entry) = SessionEntry::for_request(oidc, request.context) else { return redirect };
+    let pages = ErrorPages::new(request);
+    let deletion = oidc.control_runtime.spawn(async move { entry.delete().await });
+    AuthCheck::Pending(Box::pin(async move {
+        match (deletion.await.unwrap_or(Err(StoreUnavailable)), redirect) {
+            (Err(error), _) => {
+                Some(AuthDecision::Respond(pages.sign_out_error(&error.to_string(), &cookies)))
+            }
+            (Ok(()), AuthCheck::Ready(decision)) => Some(decision),
+            (Ok(()), AuthCheck::Pending(decision)) => decision.await,
+        }
+    }))
+}
+
+/// Redirects to `target`, through the issuer's logout page if there is one.
+fn log_out_at_issuer(
+    oidc: &Arc<OidcClient>,
+    request: BrowserRequest<'_>,
+    target: Option<String>,
+    cookies: String,
+) -> AuthCheck<'static> {
     let token = find_id_token(oidc, request);
     let target = target.map(|target| {
         let has_placeholder =
@@ -79,6 +103,9 @@ pub(super) fn sign_out(
     }
     // Amazon Cognito requires this nonstandard parameter. Other issuers ignore it.
     query.append_pair("logout_uri", &return_url);
+    // A stored or compressed session can hold a token that is too long for the proxy's header buffer.
+    let token =
+        token.filter(|token| oidc.session_policy.requires_id_token || token.len() <= PREFERRED_SESSION_LEN);
     query.extend_pairs(token.as_ref().map(|token| ("id_token_hint", token)));
     let issuer_url = append_query(end_session.as_str(), &query.finish());
     if token.is_some() {

@@ -146,6 +146,7 @@ impl Fixture {
             from_trusted_proxy: false,
             is_public: false,
             has_awaited_pending_check: has_waited,
+            stored_session: None,
         })
     }
 
@@ -170,6 +171,7 @@ impl Fixture {
                 Some((session, new_cookie.unwrap_or_else(|| cookie.to_owned())))
             }
             SessionLookup::Unauthenticated(_) => None,
+            SessionLookup::Unavailable(rejection) => panic!("{rejection}"),
             SessionLookup::Refreshing(_) => panic!("a request must wait at most once"),
         }
     }
@@ -315,7 +317,7 @@ fn opens_cookie_of_earlier_release() {
     let cipher = cipher::CookieCipher::parse("secret", &[b'c'; 32]).unwrap();
     let plaintext =
         cipher.decrypt(&KeyContext::new("session", "http://127.0.0.1:29978", "app"), COOKIE.as_bytes());
-    let session = Session::parse(&plaintext.unwrap()).unwrap();
+    let session = super::compression::decode(&plaintext.unwrap()).unwrap();
     let settings = json!({
         "issuer": "http://a", "clientIdFile": "a", "clientSecretFile": "b", "cookieSecretFile": "c", "oauth2Proxy": {},
     });

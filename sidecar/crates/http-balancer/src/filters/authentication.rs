@@ -1,8 +1,11 @@
 //! Authenticates clients and passes their identity to the backend.
 
-use std::{cell::Cell, rc::Rc};
+use std::{
+    cell::{Cell, OnceCell},
+    rc::Rc,
+};
 
-use sidecar_auth::{AuthCheck, AuthContext, AuthDecision, AuthMethod};
+use sidecar_auth::{AuthCheck, AuthContext, AuthDecision, AuthMethod, StoredSession};
 use sidecar_http_types::{
     message::RequestHead,
     peer::{DownstreamPeer, OriginalClient},
@@ -11,8 +14,15 @@ use sidecar_http_types::{
 
 use super::{FilterAction, FilterContext, FilterResponse, Filters};
 
-/// A slot for the result of an asynchronous authentication step.
-pub(super) type PendingDecision = Rc<Cell<Option<AuthDecision>>>;
+pub(super) type PendingDecision = Rc<AuthProgress>;
+
+/// The results of a request's asynchronous authentication steps.
+#[derive(Default)]
+pub(super) struct AuthProgress {
+    stored_session: OnceCell<StoredSession>,
+    has_awaited_check: Cell<bool>,
+    decision: Cell<Option<AuthDecision>>,
+}
 
 /// A request that has passed the filters, with everything needed to reauthorize it.
 #[derive(Clone, Copy)]
@@ -45,6 +55,7 @@ impl AuthorizedRequest<'_> {
             from_trusted_proxy,
             is_public: filters.public_requests.as_ref().is_some_and(|public| public.matches(request)),
             has_awaited_pending_check: false,
+            stored_session: None,
         });
         // Reauthorize an authenticated user even on a path that needs no authentication, because the backend
         // may grant that user more access than an anonymous client.
@@ -63,24 +74,29 @@ pub(super) fn on_request<'a>(filters: &'a Filters, context: &mut FilterContext<'
     if context.local_endpoint.is_some_and(super::LocalEndpoint::is_public) {
         return FilterAction::Continue;
     }
-    let pending = context.pending_auth.take().and_then(|pending| pending.take());
-    let check = pending.map_or_else(
-        || {
-            let auth_context = authenticator.apply_exemptions(AuthContext {
-                request: context.request,
-                peer: context.peer,
-                original_client: context.original_client,
-                from_trusted_proxy: context.from_trusted_proxy == Some(true),
-                is_public: filters
-                    .public_requests
-                    .as_ref()
-                    .is_some_and(|public| public.matches(context.request)),
-                has_awaited_pending_check: context.is_resumed_after_wait,
-            });
-            authenticator.check(&auth_context, &mut context.state.token_cache.borrow_mut())
-        },
-        AuthCheck::Ready,
-    );
+    let progress = context.pending_auth.take();
+    let auth_context = authenticator.apply_exemptions(AuthContext {
+        request: context.request,
+        peer: context.peer,
+        original_client: context.original_client,
+        from_trusted_proxy: context.from_trusted_proxy == Some(true),
+        is_public: filters.public_requests.as_ref().is_some_and(|public| public.matches(context.request)),
+        has_awaited_pending_check: progress.as_ref().is_some_and(|progress| progress.has_awaited_check.get()),
+        stored_session: progress.as_ref().and_then(|progress| progress.stored_session.get()),
+    });
+    if !context.is_resumed_after_wait
+        && let Some(session) = authenticator.load_session(&auth_context)
+    {
+        let progress = Rc::clone(context.pending_auth.insert(Rc::default()));
+        return FilterAction::Wait(Box::pin(async move {
+            let session = session.await;
+            progress.stored_session.get_or_init(|| session);
+        }));
+    }
+    let check = match progress.as_ref().and_then(|progress| progress.decision.take()) {
+        Some(decision) => AuthCheck::Ready(decision),
+        None => authenticator.check(&auth_context, &mut context.state.token_cache.borrow_mut()),
+    };
     let client = match check {
         AuthCheck::Ready(AuthDecision::Allow(client)) => client,
         AuthCheck::Ready(AuthDecision::Deny(rejection)) => {
@@ -90,9 +106,9 @@ pub(super) fn on_request<'a>(filters: &'a Filters, context: &mut FilterContext<'
             return FilterAction::Respond(FilterResponse::Local(response));
         }
         AuthCheck::Pending(decision) => {
-            let pending = PendingDecision::default();
-            context.pending_auth = Some(Rc::clone(&pending));
-            return FilterAction::Wait(Box::pin(async move { pending.set(decision.await) }));
+            let progress = Rc::clone(context.pending_auth.insert(progress.unwrap_or_default()));
+            progress.has_awaited_check.set(true);
+            return FilterAction::Wait(Box::pin(async move { progress.decision.set(decision.await) }));
         }
     };
     if let Err(rejection) = authenticator.check_signed_headers(context.request, &client) {

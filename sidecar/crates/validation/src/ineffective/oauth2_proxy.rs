@@ -11,6 +11,7 @@ pub(super) fn check_compatibility(oidc: &Oidc, has_basic: bool, scope: &mut Fiel
     let scope = &mut scope.field("oauth2Proxy");
     let fields = [("redirectPath", proxy.redirect_path.is_some() && oidc.redirect_url.is_some())];
     scope.report_unused(&fields, "with redirectUrl", "unset redirectUrl");
+    let redis = proxy.redis_sessions.as_ref();
     let headers = &proxy.headers;
     let sends_password = headers.basic_request || headers.basic_response;
     for (field, is_unused, required) in [
@@ -19,6 +20,14 @@ pub(super) fn check_compatibility(oidc: &Oidc, has_basic: bool, scope: &mut Fiel
             "clientAddressHeader",
             proxy.client_address_header.is_some() && proxy.skip_networks.is_empty(),
             "skipNetworks",
+        ),
+        ("trustForwardedUri", proxy.trust_forwarded_uri && proxy.skip_routes.is_empty(), "skipRoutes"),
+        (
+            "redisSessions.sentinelPasswordFile",
+            redis.is_some_and(|redis| {
+                redis.sentinel_password_file.is_some() && redis.sentinel_master.is_none()
+            }),
+            "sentinelMaster",
         ),
         ("rejectInvalidTokens", proxy.reject_invalid_tokens && oidc.bearer_tokens.is_none(), "bearerTokens"),
         (

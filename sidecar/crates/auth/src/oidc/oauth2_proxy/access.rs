@@ -111,6 +111,21 @@ pub(in crate::oidc) fn claims_match_query_allowlists(query: &[u8], claims: &Clai
     })
 }
 
+/// Joins the lists of a repeated `allowed_*` parameter, because oauth2-proxy accepts a match in any of them.
+pub(in crate::oidc) fn merge_repeated_allowlists(query: &[u8]) -> String {
+    let mut merged = form_urlencoded::Serializer::new(String::new());
+    for (parameter, _) in ALLOWLIST_PARAMS {
+        let lists: Vec<_> = form_urlencoded::parse(query).filter(|(name, _)| name == parameter).collect();
+        // Quoting keeps adjacent LDAP names apart.
+        let items = lists.iter().flat_map(|(_, list)| split_list(list).unwrap_or_default());
+        let items: Vec<_> = items.map(|item| format!("\"{}\"", item.replace('"', "\"\""))).collect();
+        if !lists.is_empty() {
+            merged.append_pair(parameter, &items.join(","));
+        }
+    }
+    merged.finish()
+}
+
 /// Returns `true` if `domain` equals `pattern`. A pattern that starts with `.` or `*.` also matches
 /// subdomains.
 pub(in crate::oidc) fn domain_matches(domain: &str, pattern: &str) -> bool {

@@ -1,6 +1,9 @@
 //! Requests that skip the login: those that need no authentication, and API requests, which get 401.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use crds::config::{AnchoredRegex, Oauth2Proxy, SkipRoute};
 use percent_encoding::percent_decode;
@@ -8,16 +11,21 @@ use sidecar_base::problem::Problem;
 
 use crate::{
     AuthContext,
-    oidc::request::{BrowserRequest, split_path_and_query},
+    oidc::request::{BrowserRequest, endpoint_name, split_path_and_query},
 };
 
 const DEFAULT_ADDRESS_HEADER: &str = "X-Real-IP";
+
+pub(super) const FORWARDED_URI_WARNING: &str = "--skip-auth-route and --skip-auth-regex do not apply to the \
+    X-Forwarded-Uri of auth subrequests, because clients could forge it; if your proxy overwrites that header and \
+    X-Forwarded-Method, set --trust-forwarded-uri (trustForwardedUri)";
 
 /// The compiled regular expressions of oauth2-proxy's routes.
 #[derive(Default)]
 pub(in crate::oidc) struct RoutePatterns {
     skipped: Vec<(SkipRoute, AnchoredRegex)>,
     api: Vec<AnchoredRegex>,
+    has_warned: AtomicBool,
 }
 
 impl RoutePatterns {
@@ -39,29 +47,52 @@ impl RoutePatterns {
             .iter()
             .map(|route| Ok((route.clone(), compile("skipRoutes", &route.pattern)?)));
         let api = settings.api_patterns.iter().map(|pattern| compile("apiPatterns", pattern));
-        Ok(Self { skipped: skipped.collect::<Result<_, Problem>>()?, api: api.collect::<Result<_, _>>()? })
+        Ok(Self {
+            skipped: skipped.collect::<Result<_, Problem>>()?,
+            api: api.collect::<Result<_, _>>()?,
+            has_warned: AtomicBool::default(),
+        })
     }
 
     /// Returns `true` if a route exempts the request from authentication.
     ///
-    /// A client may be able to forge `X-Forwarded-Uri`, so that header never grants an exemption. But a
-    /// forward-auth service must also find it exempt, because it names the page that is being authorized.
-    pub(in crate::oidc) fn skips(&self, settings: &Oauth2Proxy, context: &AuthContext<'_>) -> bool {
-        let request = context.request;
-        let is_exempt = |target: &[u8]| {
-            unambiguous_path(target).is_some_and(|path| {
-                // Some servers end the path at one of these bytes, so both readings must be exempt.
-                let short = path.split(|byte| b";#?".contains(byte)).next().unwrap_or_default();
-                self.skipped.iter().any(|(route, regex)| {
-                    route.method.as_ref().is_none_or(|method| method.as_bytes() == request.method())
-                        && regex.is_match(&path) != route.negate
-                        && (short.len() == path.len() || !route.negate && regex.is_match(short))
-                })
-            })
-        };
-        !self.skipped.is_empty()
-            && is_exempt(request.path())
-            && (settings.status.is_none() || request.fields.get_all("x-forwarded-uri").all(is_exempt))
+    /// nginx and Envoy pass on a client's `X-Forwarded-Uri`, so that header exempts only if it is trusted.
+    /// But a forward-auth service must always find it exempt, because it names the page being authorized.
+    pub(in crate::oidc) fn skips(&self, settings: &Oauth2Proxy, browser: BrowserRequest<'_>) -> bool {
+        if self.skipped.is_empty() {
+            return false;
+        }
+        let request = browser.context.request;
+        let is_auth_endpoint =
+            matches!(endpoint_name(browser.settings, split_path_and_query(request).0), Some(b"auth"));
+        let is_path_exempt = !is_auth_endpoint && self.matches(request.method(), request.path());
+        let is_subrequest = is_auth_endpoint || settings.status.is_some();
+        if !is_subrequest || request.fields.get("x-forwarded-uri").is_none() {
+            return is_path_exempt;
+        }
+        let is_page_exempt =
+            |method: &[u8]| request.fields.get_all("x-forwarded-uri").all(|uri| self.matches(method, uri));
+        if browser.context.from_trusted_proxy {
+            let method = request.fields.get_all("x-forwarded-method").last().unwrap_or(request.method());
+            if settings.trust_forwarded_uri {
+                return is_page_exempt(method);
+            }
+            if !is_path_exempt && is_page_exempt(method) && !self.has_warned.swap(true, Relaxed) {
+                tracing::warn!("{FORWARDED_URI_WARNING}");
+            }
+        }
+        is_path_exempt && is_page_exempt(request.method())
+    }
+
+    fn matches(&self, method: &[u8], target: &[u8]) -> bool {
+        let Some(path) = unambiguous_path(target) else { return false };
+        // Some servers end the path at one of these bytes, so both readings must be exempt.
+        let short = path.split(|byte| b";#?".contains(byte)).next().unwrap_or_default();
+        self.skipped.iter().any(|(route, regex)| {
+            route.method.as_ref().is_none_or(|expected| expected.as_bytes() == method)
+                && regex.is_match(&path) != route.negate
+                && (short.len() == path.len() || !route.negate && regex.is_match(short))
+        })
     }
 
     pub(in crate::oidc) fn is_api_request(&self, request: BrowserRequest<'_>) -> bool {

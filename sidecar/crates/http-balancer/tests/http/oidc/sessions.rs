@@ -172,7 +172,8 @@ async fn splits_large_session_and_rejects_oversized() {
     let fixture = OidcFixture::start(tokens, json!({})).await;
     let groups = |count: usize| {
         move |state: &mut OidcProviderState| {
-            let groups: Vec<_> = (0..count).map(|number| format!("group-{number:04}")).collect();
+            // Random IDs, because sessions are compressed.
+            let groups: Vec<_> = (0..count).map(|_| format!("{:032x}", fastrand::u128(..))).collect();
             state.claims["groups"] = json!(groups);
         }
     };

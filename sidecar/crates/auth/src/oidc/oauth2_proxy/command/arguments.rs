@@ -183,7 +183,7 @@ pub struct LoginArgs {
     #[arg(long, value_name = "SECRET", env = "OAUTH2_PROXY_CLIENT_SECRET", hide_env_values = true)]
     pub(super) client_secret: Option<String>,
 
-    /// File with the OAuth client secret
+    /// File with the OAuth client secret; empty for a public client
     #[arg(long, value_name = "FILE", env = "OAUTH2_PROXY_CLIENT_SECRET_FILE")]
     pub(super) client_secret_file: Option<String>,
 
@@ -197,7 +197,7 @@ pub struct LoginArgs {
     )]
     pub(super) cookie_secret: Option<String>,
 
-    /// File with one cookie secret per line; the first is used for encryption
+    /// File with one cookie secret per line, of which the first encrypts, or with 16, 24 or 32 random bytes
     #[arg(long, value_name = "FILE", env = "OAUTH2_PROXY_COOKIE_SECRET_FILE")]
     pub(super) cookie_secret_file: Option<String>,
 
@@ -259,6 +259,75 @@ pub struct LoginArgs {
     /// Maximum number of pending logins per browser [default: 3]
     #[arg(long, value_name = "N", env = "OAUTH2_PROXY_COOKIE_CSRF_PER_REQUEST_LIMIT")]
     pub(super) cookie_csrf_per_request_limit: Option<u8>,
+
+    /// Where sessions are stored
+    #[arg(
+        long,
+        value_name = "STORE",
+        env = "OAUTH2_PROXY_SESSION_STORE_TYPE",
+        value_enum,
+        default_value = "cookie"
+    )]
+    pub(super) session_store_type: SessionStoreType,
+
+    /// URL of the Redis server, such as redis://HOST:6379/0; use rediss:// for TLS
+    #[arg(long, value_name = "URL", env = "OAUTH2_PROXY_REDIS_CONNECTION_URL", hide_env_values = true)]
+    pub(super) redis_connection_url: Option<String>,
+
+    /// Redis user name; overrides the one in the URL
+    #[arg(long, value_name = "USER", env = "OAUTH2_PROXY_REDIS_USERNAME")]
+    pub(super) redis_username: Option<String>,
+
+    /// Redis password; overrides the one in the URL
+    #[arg(long, value_name = "PASSWORD", env = "OAUTH2_PROXY_REDIS_PASSWORD", hide_env_values = true)]
+    pub(super) redis_password: Option<String>,
+
+    /// PEM file with CAs that verify Redis, in addition to the system's
+    #[arg(long, value_name = "FILE", env = "OAUTH2_PROXY_REDIS_CA_PATH")]
+    pub(super) redis_ca_path: Option<String>,
+
+    /// Do not verify the certificates of Redis
+    #[arg(long, env = "OAUTH2_PROXY_REDIS_INSECURE_SKIP_TLS_VERIFY")]
+    pub(super) redis_insecure_skip_tls_verify: bool,
+
+    /// Find the Redis master through Sentinel
+    #[arg(long, env = "OAUTH2_PROXY_REDIS_USE_SENTINEL")]
+    pub(super) redis_use_sentinel: bool,
+
+    /// URLs of the Sentinels
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "OAUTH2_PROXY_REDIS_SENTINEL_CONNECTION_URLS",
+        hide_env_values = true
+    )]
+    pub(super) redis_sentinel_connection_urls: Vec<String>,
+
+    /// Name under which the Sentinels know the master
+    #[arg(long, value_name = "NAME", env = "OAUTH2_PROXY_REDIS_SENTINEL_MASTER_NAME")]
+    pub(super) redis_sentinel_master_name: Option<String>,
+
+    /// Password of the Sentinels
+    #[arg(
+        long,
+        value_name = "PASSWORD",
+        env = "OAUTH2_PROXY_REDIS_SENTINEL_PASSWORD",
+        hide_env_values = true
+    )]
+    pub(super) redis_sentinel_password: Option<String>,
+
+    /// Connect to a Redis Cluster
+    #[arg(long, env = "OAUTH2_PROXY_REDIS_USE_CLUSTER")]
+    pub(super) redis_use_cluster: bool,
+
+    /// URLs of some of the cluster's nodes
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "OAUTH2_PROXY_REDIS_CLUSTER_CONNECTION_URLS",
+        hide_env_values = true
+    )]
+    pub(super) redis_cluster_connection_urls: Vec<String>,
 
     /// Allowed email domains; * allows all
     #[arg(long = "email-domain", value_name = "DOMAIN", env = "OAUTH2_PROXY_EMAIL_DOMAINS", required_unless_present_any = ["authenticated_emails_file", "htpasswd_file"])]
@@ -410,6 +479,11 @@ pub struct LoginArgs {
     #[arg(long, value_name = "REGEX", env = "OAUTH2_PROXY_SKIP_AUTH_REGEX")]
     pub(super) skip_auth_regex: Vec<String>,
 
+    /// Apply --skip-auth-route and --skip-auth-regex to the X-Forwarded-Uri and X-Forwarded-Method of auth
+    /// subrequests. The --reverse-proxy must overwrite both headers, or clients can skip authentication
+    #[arg(long, env = "OAUTH2_PROXY_TRUST_FORWARDED_URI")]
+    pub(super) trust_forwarded_uri: bool,
+
     /// Skip authentication for OPTIONS requests, which browsers send as CORS preflights
     #[arg(long, env = "OAUTH2_PROXY_SKIP_AUTH_PREFLIGHT")]
     pub(super) skip_auth_preflight: bool,
@@ -455,9 +529,16 @@ pub struct LoginArgs {
     #[arg(long, env = "OAUTH2_PROXY_GCP_HEALTHCHECKS")]
     pub(super) gcp_healthchecks: bool,
 
-    /// Redirect straight to the provider. Set it to false for a sign-in page
-    #[arg(long, env = "OAUTH2_PROXY_SKIP_PROVIDER_BUTTON", default_value = "true")]
-    pub(super) skip_provider_button: bool,
+    /// Never show the sign-in page. If false, every login starts there [default: only /oauth2/sign_in shows it]
+    #[arg(
+        long,
+        env = "OAUTH2_PROXY_SKIP_PROVIDER_BUTTON",
+        value_parser = BoolishValueParser::new(),
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
+    pub(super) skip_provider_button: Option<bool>,
 
     /// Name of the provider on the sign-in page
     #[arg(long, value_name = "NAME", env = "OAUTH2_PROXY_PROVIDER_DISPLAY_NAME")]
@@ -608,6 +689,19 @@ pub struct LoginArgs {
     pub(super) warnings: Vec<String>,
 }
 
+impl LoginArgs {
+    /// Returns the flag that names the Redis servers in the selected mode, and its values.
+    pub(super) fn redis_urls(&self) -> (&'static str, &[String]) {
+        if self.redis_use_sentinel {
+            ("--redis-sentinel-connection-urls", &self.redis_sentinel_connection_urls)
+        } else if self.redis_use_cluster {
+            ("--redis-cluster-connection-urls", &self.redis_cluster_connection_urls)
+        } else {
+            ("--redis-connection-url", self.redis_connection_url.as_slice())
+        }
+    }
+}
+
 /// Lets a boolean flag take an optional value, as in oauth2-proxy's `--reverse-proxy=false`.
 fn allow_bool_value(arg: Arg) -> Arg {
     if !matches!(arg.get_action(), ArgAction::SetTrue) {
@@ -652,6 +746,12 @@ impl std::fmt::Debug for LoginArgs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Arguments").field("upstreams", &self.upstreams).finish_non_exhaustive()
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum SessionStoreType {
+    Cookie,
+    Redis,
 }
 
 /// The providers, as oauth2-proxy names them.

@@ -9,8 +9,10 @@ use crds::{
     units::{DnsName, Duration, HttpUrl, RedirectHost, ValueError},
 };
 
-use super::{arguments::LoginArgs, provider::ProviderSetup, secrets::SecretPaths};
-use crate::oidc::cookies::DEFAULT_COOKIE_NAME;
+use super::{
+    arguments::LoginArgs, provider::ProviderSetup, secrets::SecretPaths, session_store::redis_sessions,
+};
+use crate::oidc::{cookies::DEFAULT_COOKIE_NAME, oauth2_proxy::exemptions::FORWARDED_URI_WARNING};
 
 const MAX_COOKIE_NAME_LEN: usize = 128;
 const DEFAULT_HTTPS_PORT: u16 = 443;
@@ -66,7 +68,7 @@ pub(super) fn build_authentication(
         path_prefix: arguments.proxy_prefix.as_ref().map(|prefix| format!("/{}", prefix.trim_matches('/'))),
         bearer_tokens: arguments.skip_jwt_bearer_tokens.then(|| bearer_tokens(arguments)).transpose()?,
         session_lifetime: session_duration(arguments.cookie_expire).unwrap_or(MAX_SESSION_DURATION),
-        refresh: session_duration(arguments.cookie_refresh),
+        refresh: session_duration(arguments.cookie_refresh).map(|time| time.max(Duration::from_secs(1))),
         redirect_hosts: redirect_hosts(arguments)?,
         forward_access_token: arguments.pass_access_token,
         // Unlike in oauth2-proxy, --set-authorization-header also forwards the token. Applications rely on it.
@@ -86,10 +88,14 @@ pub(super) fn build_authentication(
     })
 }
 
-/// Returns a warning for each cookie domain that is ignored.
-pub(super) fn cookie_warnings(arguments: &LoginArgs) -> impl Iterator<Item = String> {
-    let with_port = arguments.cookie_domains.iter().filter(|domain| domain.contains(':'));
-    with_port.map(|domain| format!("ignoring --cookie-domain {domain}: a cookie's domain cannot have a port"))
+/// Returns a warning if the skip rules would not apply to a proxy's subrequests.
+pub(super) fn exemption_warning(arguments: &LoginArgs, has_application: bool) -> Option<String> {
+    let has_rules = !arguments.skip_auth_routes.is_empty() || !arguments.skip_auth_regex.is_empty();
+    match (arguments.reverse_proxy, arguments.trust_forwarded_uri) {
+        (false, true) => Some("ignoring --trust-forwarded-uri: --reverse-proxy is not set".to_owned()),
+        (true, false) if has_rules && !has_application => Some(FORWARDED_URI_WARNING.to_owned()),
+        _ => None,
+    }
 }
 
 /// Builds the settings that do not depend on the provider.
@@ -111,6 +117,7 @@ fn build_proxy_settings(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<
         response_headers: arguments.set_xauthrequest,
         cookie_name: parse_cookie_name(&arguments.cookie_name)?,
         cookies: cookie_settings(arguments)?,
+        redis_sessions: redis_sessions(arguments, secrets)?,
         headers: LoginHeaders {
             omit_user: !arguments.pass_user_headers && !arguments.pass_basic_auth,
             prefer_email: arguments.prefer_email_to_user,
@@ -127,6 +134,7 @@ fn build_proxy_settings(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<
             .map(|rule| parse_skip_route(rule))
             .chain(regex_routes)
             .collect(),
+        trust_forwarded_uri: arguments.trust_forwarded_uri,
         skip_networks: arguments.trusted_ips.clone(),
         client_address_header: arguments.real_client_ip_header.clone(),
         api_patterns: arguments.api_routes.clone(),
@@ -134,7 +142,8 @@ fn build_proxy_settings(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<
         reject_invalid_tokens: !arguments.bearer_token_login_fallback,
         health_paths: health_paths(arguments),
         https_redirect_port: arguments.force_https.then_some(https_port.unwrap_or(DEFAULT_HTTPS_PORT)),
-        sign_in_page: (!arguments.skip_provider_button).then(|| SignInPage {
+        sign_in_page: (arguments.skip_provider_button != Some(true)).then(|| SignInPage {
+            endpoint_only: arguments.skip_provider_button.is_none(),
             provider_name: arguments.provider_display_name.clone(),
             banner: page_text(&arguments.banner),
             footer: page_text(&arguments.footer),
@@ -145,7 +154,7 @@ fn build_proxy_settings(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<
 }
 
 fn cookie_settings(arguments: &LoginArgs) -> Result<LoginCookies, String> {
-    let domains = arguments.cookie_domains.iter().filter(|domain| !domain.contains(':'));
+    let domains = arguments.cookie_domains.iter();
     let domains: Result<Vec<DnsName>, ValueError> =
         domains.map(|domain| domain.trim_start_matches('.').parse()).collect();
     let same_site = arguments.cookie_samesite.unwrap_or_default();

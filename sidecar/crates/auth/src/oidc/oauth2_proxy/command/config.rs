@@ -79,10 +79,15 @@ pub(super) fn admin_address(arguments: &LoginArgs) -> Result<SocketAddr, String>
     address.map_or(Ok(arguments.admin_address), |address| parse_listen_address("--metrics-address", address))
 }
 
+/// Returns `false` if the sidecar only answers another proxy's auth subrequests.
+pub(super) fn has_application(arguments: &LoginArgs) -> bool {
+    arguments.upstreams.iter().any(|upstream| static_upstream_status(upstream).is_none())
+}
+
 /// Returns a warning for each upstream setting that has no effect.
 pub(super) fn upstream_warnings(arguments: &LoginArgs) -> Vec<String> {
     let is_static = |upstream: &String| static_upstream_status(upstream).is_some();
-    let is_mixed = arguments.upstreams.iter().any(is_static) && !arguments.upstreams.iter().all(is_static);
+    let is_mixed = arguments.upstreams.iter().any(is_static) && has_application(arguments);
     let is_short =
         arguments.upstream_timeout.is_some_and(|timeout| timeout < HttpTimeouts::default().idle.as_std());
     let warnings = [

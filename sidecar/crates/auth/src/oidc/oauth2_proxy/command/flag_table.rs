@@ -8,7 +8,7 @@ use super::{
 };
 
 /// The flags that oauth2-proxy does not have.
-const SIDECAR_FLAGS: [&str; 2] = ["admin-address", "threads"];
+const SIDECAR_FLAGS: [&str; 3] = ["admin-address", "threads", "trust-forwarded-uri"];
 
 /// Renders the table as a Markdown page.
 pub fn render_flag_table() -> String {

@@ -6,24 +6,32 @@ mod authentication;
 mod config;
 mod file_server;
 mod flag_table;
+mod normalize;
 mod provider;
 mod secrets;
+mod session_store;
 mod settings;
 mod unsupported;
 
 #[cfg(test)]
 mod tests;
 
-use std::{ffi::OsString, fs, net::SocketAddr, path::PathBuf};
+use std::{
+    ffi::OsString,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context, anyhow};
 use clap::{Command, error::ErrorKind};
 use serde_json::Value;
-use sidecar_base::problem::Problem;
+use sidecar_base::{problem::Problem, watched_file::read_limited};
 
 pub use self::arguments::{EXAMPLES, LoginArgs};
 pub use self::flag_table::render_flag_table;
 use self::{file_server::FileServer, secrets::SecretFiles};
+
+const MAX_CONFIG_BYTES: u64 = 1 << 20;
 
 /// Merges settings from the environment and the `--config` file into the arguments that follow the command
 /// name.
@@ -33,11 +41,18 @@ pub fn merge_settings(arguments: Vec<OsString>, command: &Command) -> Result<Vec
         find_config_path(&arguments).or_else(|| std::env::var_os("OAUTH2_PROXY_CONFIG").map(PathBuf::from));
     let file = file.filter(|file| !file.as_os_str().is_empty());
     let text = file.map(|file| {
-        fs::read_to_string(&file)
-            .map_err(|error| invalid_value(format!("--config: {} cannot be read: {error}", file.display())))
+        read_config(&file).map_err(|error| invalid_value(format!("--config: {} {error}", file.display())))
     });
     settings::merge_into_flags(arguments, command, std::env::vars_os(), text.transpose()?.as_deref())
         .map_err(invalid_value)
+}
+
+fn read_config(path: &Path) -> Result<String, String> {
+    let bytes = read_limited(path, MAX_CONFIG_BYTES).map_err(|error| format!("cannot be read: {error}"))?;
+    if bytes.len() as u64 > MAX_CONFIG_BYTES {
+        return Err(format!("has more than {MAX_CONFIG_BYTES} bytes; check that it is the settings file"));
+    }
+    String::from_utf8(bytes).map_err(|_| "is not UTF-8; check that it is the settings file".to_owned())
 }
 
 /// Returns the value of the last `--config`, if present.
@@ -56,7 +71,8 @@ pub fn collect_warnings(arguments: &LoginArgs) -> Vec<String> {
     let mut warnings = arguments.warnings.clone();
     warnings.extend(provider::provider_warnings(arguments));
     warnings.extend(config::upstream_warnings(arguments));
-    warnings.extend(authentication::cookie_warnings(arguments));
+    warnings.extend(authentication::exemption_warning(arguments, config::has_application(arguments)));
+    warnings.extend(session_store::store_warnings(arguments));
     warnings
 }
 
@@ -114,6 +130,9 @@ fn flag_for_field(arguments: &LoginArgs, field: &str) -> Option<&'static str> {
         "redirectHosts" => "--whitelist-domain",
         "cookies.path" => "--cookie-path",
         "skipRoutes" => "--skip-auth-route, --skip-auth-regex",
+        "redisSessions.urlsFile" => arguments.redis_urls().0,
+        "redisSessions.caFile" => "--redis-ca-path",
+        "redisSessions.cluster" => "--redis-use-cluster",
         "apiPatterns" => "--api-route",
         "allowedEmails.file" => "--authenticated-emails-file",
         "provider.apiCredentialsFile" if arguments.google_use_application_default_credentials => {

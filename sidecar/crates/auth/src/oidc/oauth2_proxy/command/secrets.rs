@@ -1,8 +1,9 @@
 //! Stores the secrets from the arguments in files, from which the configuration reads them.
 
-use std::{env, fs, path::Path};
+use std::{env, path::Path};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
+use sidecar_base::watched_file;
 use sidecar_core::flags::secret_file::SecretFile;
 use sidecar_net::tls::system_ca_bundle;
 
@@ -10,6 +11,8 @@ use super::arguments::{LoginArgs, ProviderName};
 
 /// The variable in which Azure Workload Identity names the pod's token file.
 const FEDERATED_TOKEN_VARIABLE: &str = "AZURE_FEDERATED_TOKEN_FILE";
+
+const MAX_CA_FILE_BYTES: u64 = 16 << 20;
 
 /// The paths of the files that hold the login secrets.
 #[derive(Debug, Clone, Default)]
@@ -24,6 +27,9 @@ pub(super) struct SecretPaths {
     /// The server that has Google's default credentials if no file does, unless it is the usual one.
     pub(super) google_metadata_host: Option<String>,
     pub(super) provider_ca_bundle: Option<String>,
+    pub(super) redis_urls: Option<String>,
+    pub(super) redis_password: Option<String>,
+    pub(super) redis_sentinel_password: Option<String>,
 }
 
 /// Keeps the in-memory files open that `paths` refers to.
@@ -36,6 +42,7 @@ pub(super) struct SecretFiles {
 impl SecretFiles {
     pub(super) fn from_args(arguments: &LoginArgs) -> anyhow::Result<Self> {
         let mut secrets = Self::default();
+        let (_, redis_urls) = arguments.redis_urls();
         secrets.paths = SecretPaths {
             client_id: secrets.store(&arguments.client_id)?,
             client_secret: secrets.client_secret_path(arguments)?,
@@ -48,6 +55,9 @@ impl SecretFiles {
             google_credentials: google_credentials_path(arguments),
             google_metadata_host: non_empty_variable("GCE_METADATA_HOST"),
             provider_ca_bundle: secrets.ca_bundle_path(arguments)?,
+            redis_urls: secrets.resolve(&(!redis_urls.is_empty()).then(|| redis_urls.join("\n")), &None)?,
+            redis_password: secrets.resolve(&arguments.redis_password, &None)?,
+            redis_sentinel_password: secrets.resolve(&arguments.redis_sentinel_password, &None)?,
         };
         Ok(secrets)
     }
@@ -81,9 +91,9 @@ impl SecretFiles {
                 let mut bundle =
                     if arguments.use_system_trust_store { system_ca_bundle() } else { String::new() };
                 for path in paths {
-                    let text = fs::read_to_string(path)
-                        .with_context(|| format!("--provider-ca-file: {path} cannot be read"))?;
-                    bundle.extend([text.as_str(), "\n"]);
+                    let bytes = watched_file::read(path, MAX_CA_FILE_BYTES)
+                        .map_err(|problem| anyhow!("--provider-ca-file: {problem}"))?;
+                    bundle.extend([&*String::from_utf8_lossy(&bytes), "\n"]);
                 }
                 self.store(&bundle).map(Some)
             }

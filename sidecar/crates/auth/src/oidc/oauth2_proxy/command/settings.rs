@@ -10,6 +10,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::{
     arguments::WARNING_FLAG,
+    normalize::normalize,
     unsupported::{Handling, UnsupportedFlag},
 };
 use crate::oidc::oauth2_proxy::list::split_list;
@@ -66,7 +67,15 @@ pub(super) fn merge_into_flags(
     let unrecognized = flags.add_arguments(arguments, command)?;
     flags.add_variables(variables, command)?;
     flags.add_file(file.unwrap_or_default(), command)?;
-    let MergedFlags { mut values, warnings, .. } = flags;
+    let MergedFlags { mut values, mut warnings, .. } = flags;
+    for (name, items) in &mut values {
+        for item in items {
+            if let Some(normalized) = item.to_str().and_then(|text| normalize(name, text)) {
+                *item = normalized.value.into();
+                warnings.extend(normalized.warning);
+            }
+        }
+    }
     values.push((WARNING_FLAG.to_owned(), warnings.into_iter().map(OsString::from).collect()));
     let flags = values.iter().flat_map(|(name, values)| {
         values.iter().filter(|value| !value.is_empty()).map(move |value| format_flag(name, value))

@@ -171,7 +171,7 @@ fn ignored_setting_warns_once() {
     let file = "flush_interval = \"3s\"\nsession_store_type = \"cookie\"\ntls_cipher_suites = [\"a\", \"b\"]";
     let warnings = collect_warnings(&parse(&flags, &variables, Some(file)).unwrap());
     let names: Vec<_> = warnings.iter().filter_map(|warning| warning.split([' ', ':']).nth(1)).collect();
-    let expected = "--encode-state --flush-interval --redis-password --tls-cipher-suite OAUTH2_PROXY_VERSION --github-org";
+    let expected = "--encode-state --flush-interval --tls-cipher-suite OAUTH2_PROXY_VERSION --github-org --redis-password";
     assert_eq!(names.join(" "), expected);
     assert!(!warnings.concat().contains("hunter2"));
 }
@@ -255,7 +255,7 @@ fn rejects_unsupported_or_invalid_settings() {
             "set only one",
         ),
         ("--auth-request-response-mode=form_post", vec![], None, "use query"),
-        ("--whitelist-domain=a:0", vec![], None, "--whitelist-domain"),
+        ("--session-store-type=redis", vec![], None, "--redis-connection-url: required"),
         ("--cookie-name=a;b", vec![], None, "--cookie-name"),
         ("--http-address=a", vec![], None, "--http-address"),
         ("--upstream=file://a/b", vec![], None, "--upstream"),

@@ -34,22 +34,8 @@ const IGNORED: [(&[&str], &str); 13] = [
     ),
     (&["display-htpasswd-form"], "there is no password form; htpasswd users send Basic credentials"),
     (
-        &[
-            "redis-ca-path",
-            "redis-cluster-connection-urls",
-            "redis-connection-idle-timeout",
-            "redis-connection-url",
-            "redis-insecure-skip-tls-verify",
-            "redis-password",
-            "redis-sentinel-connection-urls",
-            "redis-sentinel-master-name",
-            "redis-sentinel-password",
-            "redis-use-cluster",
-            "redis-use-sentinel",
-            "redis-username",
-            "session-store-type",
-        ],
-        "sessions are stored in encrypted cookies, so a copied cookie stays valid after sign-out",
+        &["redis-connection-idle-timeout"],
+        "a connection that Redis closes is reopened without failing a request",
     ),
     (&["session-cookie-minimal"], "cookies hold only the tokens that other settings need"),
     (
@@ -75,7 +61,7 @@ const REJECTED: [(&[&str], &str); 3] = [
 ];
 
 /// The boolean flags, which need no value.
-const SWITCHES: [&str; 15] = [
+const SWITCHES: [&str; 12] = [
     "allow-query-semicolons",
     "convert-config-to-alpha",
     "display-htpasswd-form",
@@ -84,9 +70,6 @@ const SWITCHES: [&str; 15] = [
     "logging-compress",
     "logging-local-time",
     "proxy-websockets",
-    "redis-insecure-skip-tls-verify",
-    "redis-use-cluster",
-    "redis-use-sentinel",
     "session-cookie-minimal",
     "show-debug-on-error",
     "silence-ping-logging",
@@ -130,8 +113,6 @@ impl UnsupportedFlag {
 
     /// Returns `true` if `value` asks for what the sidecar does anyway.
     pub(super) fn is_no_op(self, value: &OsStr) -> bool {
-        value.is_empty()
-            || self.handling == Handling::Rejected && value == "false"
-            || self.name == "session-store-type" && value == "cookie"
+        value.is_empty() || self.handling == Handling::Rejected && value == "false"
     }
 }
