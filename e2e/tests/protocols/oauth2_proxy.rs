@@ -110,11 +110,39 @@ fn sidecar_login_matches_oauth2_proxy() -> Result<()> {
 
 #[test]
 fn documented_configurations_admit_same_users() -> Result<()> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/protocols/oauth2_proxy_providers.py");
-    let sidecar = built_binary_path("sidecar")?;
-    let oauth2_proxy = testkit::prebuilt_tool_path("oauth2-proxy")?;
-    let ports = [(); 4].map(|()| free_port().to_string()).join(",");
-    let output = run_python(&script, &[&sidecar.to_string_lossy(), &oauth2_proxy.to_string_lossy(), &ports])?;
+    run_script("oauth2_proxy_providers.py", &[], 4, &[])
+}
+
+#[test]
+fn matches_oauth2_proxy_behind_nginx_and_traefik() -> Result<()> {
+    run_script("oauth2_proxy_subrequests.py", &["nginx", "traefik"], 10, &[])
+}
+
+#[test]
+fn accepts_settings_of_oauth2_proxy() -> Result<()> {
+    run_script("oauth2_proxy_sessions.py", &[], 6, &["Settings"])
+}
+
+#[test]
+fn stores_sessions_in_cookies() -> Result<()> {
+    run_script("oauth2_proxy_sessions.py", &[], 3, &["Cookies"])
+}
+
+#[test]
+fn stores_sessions_in_redis() -> Result<()> {
+    run_script("oauth2_proxy_sessions.py", &[], 6, &["Redis"])
+}
+
+/// Runs a script with the paths of both programs and of `tools`, a list of free ports, and `selection`.
+fn run_script(name: &str, tools: &[&str], port_count: usize, selection: &[&str]) -> Result<()> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/protocols").join(name);
+    let mut arguments = vec![built_binary_path("sidecar")?.display().to_string()];
+    for tool in ["oauth2-proxy"].iter().chain(tools) {
+        arguments.push(testkit::prebuilt_tool_path(tool)?.display().to_string());
+    }
+    arguments.push((0..port_count).map(|_| free_port().to_string()).collect::<Vec<_>>().join(","));
+    let arguments: Vec<_> = arguments.iter().map(String::as_str).chain(selection.iter().copied()).collect();
+    let output = run_python(&script, &arguments)?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

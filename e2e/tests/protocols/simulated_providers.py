@@ -131,7 +131,9 @@ class Providers:
     def sign(self, claims: Json) -> str:
         header = encode(b'{"alg":"RS256","kid":"k"}')
         payload = encode(json.dumps({"exp": int(time.time()) + 3600} | claims).encode())
-        return f"{header}.{payload}." + encode(rsa.sign(f"{header}.{payload}".encode(), self.key, "SHA-256"))
+        # Starting OpenSSL is faster than signing in Python.
+        command = ["openssl", "dgst", "-sha256", "-sign", self.key_file]
+        return f"{header}.{payload}." + encode(subprocess.check_output(command, input=f"{header}.{payload}".encode()))
 
     def is_signed(self, token: str) -> bool:
         message, _, signature = token.rpartition(".")
@@ -356,7 +358,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(content)
 
-    do_POST = do_GET
+    do_POST = do_OPTIONS = do_GET
 
     def log_message(self, *arguments: object) -> None:
         pass
