@@ -26,7 +26,8 @@ pub(super) struct RequestContext {
     pub(super) peer: Rc<DownstreamPeer>,
     pub(super) original_client: Cell<OriginalClient>,
     pub(super) backend: RefCell<Option<Rc<dyn HasBackend>>>,
-    /// The backend of the session that the request continues, which is tried first.
+    /// The backend of the session that the request continues, which is tried first. Cleared if it cannot be
+    /// reached, which ends the session.
     pub(super) session_backend_id: Cell<Option<u64>>,
     /// Counts the request if no backend of a Service in the mesh could be chosen.
     pub(super) unsent_mesh_edge: Cell<Option<Arc<EdgeCounters>>>,

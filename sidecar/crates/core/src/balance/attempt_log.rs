@@ -101,6 +101,18 @@ impl AttemptLog {
         self.attempts.iter().filter(|attempt| matches(attempt.failure)).count()
     }
 
+    /// Returns `true` if the latest attempt on a backend could not connect, or found it hung.
+    pub fn is_unreachable(&self, backend_id: u64) -> bool {
+        use AttemptFailure::{ConnectFailed, ConnectTimedOut, Denied, Hung};
+        matches!(self.last_failure(backend_id), Some(ConnectFailed | ConnectTimedOut | Denied | Hung))
+    }
+
+    /// Returns `true` if nothing has failed, except perhaps one connection that a backend was closing.
+    pub fn has_no_backend_failure(&self) -> bool {
+        use AttemptFailure::{StaleConnection, Unprocessed};
+        matches!(self.attempts[..], [] | [LoggedAttempt { failure: StaleConnection | Unprocessed, .. }])
+    }
+
     /// Returns the latest failure of a backend in this round. A hang is remembered across rounds.
     pub(super) fn last_failure(&self, backend_id: u64) -> Option<AttemptFailure> {
         let last = self.attempts.iter().rfind(|attempt| attempt.backend_id == backend_id)?;

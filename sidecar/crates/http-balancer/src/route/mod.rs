@@ -394,21 +394,23 @@ impl RoutedRequest<'_> {
         &self,
         request: &RequestHead,
         context: &RequestContext,
+        picker: &BackendPicker<BackendCounters>,
         response: &mut ResponseHead,
     ) {
         let (Some(route), Some(filters)) = (self.route, self.filters) else { return };
         response.edit_headers(&filters.response_edits.removed, &filters.response_edits.lines);
+        if let Some(policy) = &route.session_policy
+            && context.session_backend_id.get().is_none()
+            && let Some(backend) = context.backend.borrow().as_deref().map(HasBackend::backend)
+        {
+            let request = RequestView::unauthenticated(request);
+            let sites = (&route.sites[..], self.site_index);
+            let is_tls = context.original_client.get().is_tls;
+            let line = policy.start(&request, backend, sites, picker, is_tls, since_epoch());
+            response.edit_headers(&[], line.as_bytes());
+        }
         if let Some(cors) = &filters.cors {
             cors.edit_response(request, response);
-        }
-        if let Some(policy) = &route.session_policy
-            && let Some(backend) = context.backend.borrow().as_deref().map(HasBackend::backend)
-            && context.session_backend_id.get() != Some(backend.id)
-        {
-            let earlier_sites = &route.sites[..self.site_index.unwrap_or_default()];
-            let line =
-                policy.start(backend, earlier_sites, context.original_client.get().is_tls, since_epoch());
-            response.edit_headers(&[], line.as_bytes());
         }
     }
 

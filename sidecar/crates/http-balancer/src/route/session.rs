@@ -3,18 +3,22 @@
 //! The client stores the session as a token: hashes of the site's name and the backend's address, the time at
 //! which the session began, and the site's entry in `backendRefs`. Sidecars store nothing, so each of them can
 //! continue any session.
+//!
+//! Cookie stores ignore ports, and routes may share a cookie's name. A cookie therefore holds a list of tokens,
+//! newest first, so that starting a session on one route does not end the session on another.
 
-use std::{fmt, time::Duration};
+use std::{fmt, iter, time::Duration};
 
 use crds::config::{
     CookieLifetimeType, HttpRoute, PathMatchType, RouteMatch, SessionPersistence, SessionPersistenceType,
 };
-use sidecar_core::balance::{Backend, BackendPicker, PickHint, SiteId, stable_hash};
+use sidecar_core::balance::{Backend, BackendPicker, SiteId, stable_hash};
 
 use super::view::RequestView;
 use crate::metrics::BackendCounters;
 
 const MAX_COOKIES_TRIED: usize = 8;
+const MAX_TOKENS_PER_COOKIE: usize = 8;
 
 /// The compiled session persistence of a route.
 #[derive(Debug)]
@@ -23,6 +27,8 @@ pub(super) struct SessionPolicy {
     /// The attributes of the cookie, or `None` if a header carries the token.
     cookie_attributes: Option<String>,
     max_age: Option<Duration>,
+    /// Whether a CORS filter lets pages of other origins send cookies.
+    is_cross_origin: bool,
 }
 
 /// A session that the request continues.
@@ -50,11 +56,14 @@ impl SessionPolicy {
             .filter(|_| config.cookie_config.lifetime_type == CookieLifetimeType::Permanent)
             .map(|age| format!("; Max-Age={}", age.as_secs().max(1)))
             .unwrap_or_default();
-        let attributes = format!("; Path={}{lifetime}; HttpOnly; SameSite=Lax", cookie_path(&route.matches));
+        let attributes = format!("; Path={}{lifetime}; HttpOnly", cookie_path(&route.matches));
+        let site_filters = route.backend_refs.iter().flat_map(|backend| &backend.filters);
+        let mut cors = route.filters.iter().chain(site_filters).flat_map(|filter| &filter.cors);
         Self {
             name: config.session_name.clone().unwrap_or_else(default_name),
             cookie_attributes: (config.kind == SessionPersistenceType::Cookie).then_some(attributes),
             max_age,
+            is_cross_origin: cors.any(|cors| cors.allow_credentials),
         }
     }
 
@@ -67,24 +76,26 @@ impl SessionPolicy {
         picker: &BackendPicker<BackendCounters>,
         now: Duration,
     ) -> Option<Session> {
-        let continue_session = |text: &[u8]| {
-            let token = SessionToken::parse(text).filter(|token| !self.has_expired(token, now))?;
-            let site_index = match sites {
-                [] => None,
-                _ => Some(token.find_entry(sites)?),
+        let continue_session = |token: SessionToken| {
+            let (site_index, backend) = token.resolve(sites, picker)?;
+            let site = site_index.map(|index| sites[index]);
+            // A last resort within one site is no reason to stay if the route has a site that works.
+            let has_better_site = || {
+                (backend.health().is_down() || backend.is_ejected())
+                    && sites.iter().any(|site| picker.is_site_available(*site))
             };
-            let backend = picker.backends.iter().find(|backend| token.names(backend))?;
-            let hint = PickHint { hash: None, site: site_index.map(|index| sites[index]) };
-            let is_available = backend.health().is_usable()
-                && !backend.is_ejected()
-                && picker.has_untried_backend(&hint, |other| other.id != backend.id);
-            is_available.then_some(Session { site_index, backend_id: backend.id })
+            (!self.has_expired(&token, now) && picker.keeps_sessions(backend, site) && !has_better_site())
+                .then_some(Session { site_index, backend_id: backend.id })
         };
         match self.cookie_attributes {
-            // A browser sends one cookie for each matching path, and their number is up to the client.
-            Some(_) => request.cookies(&self.name).take(MAX_COOKIES_TRIED).find_map(continue_session),
-            None => request.head.fields.get(&self.name).and_then(continue_session),
+            Some(_) => self.cookie_tokens(request).find_map(continue_session),
+            None => SessionToken::parse_list(request.head.fields.get(&self.name)?).find_map(continue_session),
         }
+    }
+
+    fn cookie_tokens(&self, request: &RequestView<'_>) -> impl Iterator<Item = SessionToken> {
+        // A browser sends one cookie for each matching path, and their number is up to the client.
+        request.cookies(&self.name).take(MAX_COOKIES_TRIED).flat_map(SessionToken::parse_list)
     }
 
     fn has_expired(&self, token: &SessionToken, now: Duration) -> bool {
@@ -92,16 +103,19 @@ impl SessionPolicy {
             .is_some_and(|max_age| now.saturating_sub(Duration::from_secs(token.started_at)) > max_age)
     }
 
-    /// Returns the response header line that starts a session on `backend`. `earlier_sites` holds the sites
-    /// of the entries in `backendRefs` that precede the selected one.
+    /// Returns the response header line that starts a session on `backend`. `sites` holds the route's sites,
+    /// and `site_index` is that of the selected one.
     pub(super) fn start(
         &self,
+        request: &RequestView<'_>,
         backend: &Backend<BackendCounters>,
-        earlier_sites: &[SiteId],
+        (sites, site_index): (&[SiteId], Option<usize>),
+        picker: &BackendPicker<BackendCounters>,
         is_tls: bool,
         now: Duration,
     ) -> String {
         let site = SiteId::from_name(&backend.site);
+        let earlier_sites = &sites[..site_index.unwrap_or_default()];
         let token = SessionToken {
             site: site.as_u64(),
             address: stable_hash(backend.address_label.as_bytes()),
@@ -110,23 +124,46 @@ impl SessionPolicy {
             entry: earlier_sites.iter().filter(|other| **other == site).count() as u64,
         };
         let name = &self.name;
+        let Some(attributes) = &self.cookie_attributes else { return format!("{name}: {token}\r\n") };
+        let of_other_routes =
+            self.cookie_tokens(request).filter(|other| other.resolve(sites, picker).is_none());
+        let tokens = iter::once(token).chain(of_other_routes).take(MAX_TOKENS_PER_COOKIE);
+        let value = tokens.map(|token| token.to_string()).collect::<Vec<_>>().join(".");
+        // Browsers accept `SameSite=None` only together with `Secure`.
+        let same_site = if is_tls && self.is_cross_origin { "None" } else { "Lax" };
         let secure = if is_tls { "; Secure" } else { "" };
-        match &self.cookie_attributes {
-            Some(attributes) => format!("Set-Cookie: {name}={token}{attributes}{secure}\r\n"),
-            None => format!("{name}: {token}\r\n"),
-        }
+        format!("Set-Cookie: {name}={value}{attributes}; SameSite={same_site}{secure}\r\n")
     }
 }
 
 impl SessionToken {
-    fn parse(text: &[u8]) -> Option<Self> {
-        let mut parts = str::from_utf8(text).ok()?.split('.').map(|part| u64::from_str_radix(part, 16).ok());
-        Some(Self {
-            site: parts.next()??,
-            address: parts.next()??,
-            started_at: parts.next()??,
-            entry: parts.next()??,
-        })
+    fn parse_list(text: &[u8]) -> impl Iterator<Item = Self> {
+        // Java's cookie store quotes the value of a cookie that has `Max-Age`.
+        let text = str::from_utf8(text).unwrap_or_default().trim_matches('"');
+        let mut parts = text.split('.').map(|part| u64::from_str_radix(part, 16).ok());
+        let parse_next = move || {
+            Some(Self {
+                site: parts.next()??,
+                address: parts.next()??,
+                started_at: parts.next()??,
+                entry: parts.next()??,
+            })
+        };
+        iter::from_fn(parse_next).take(MAX_TOKENS_PER_COOKIE)
+    }
+
+    /// Returns the token's index in `sites` and its backend, or `None` if the route has no such backend.
+    fn resolve<'a>(
+        &self,
+        sites: &[SiteId],
+        picker: &'a BackendPicker<BackendCounters>,
+    ) -> Option<(Option<usize>, &'a Backend<BackendCounters>)> {
+        let site_index = match sites {
+            [] => None,
+            _ => Some(self.find_entry(sites)?),
+        };
+        let backend = &**picker.backends.iter().find(|backend| self.names(backend))?;
+        picker.is_in_scope(backend, site_index.map(|index| sites[index])).then_some((site_index, backend))
     }
 
     /// Returns the index of the session's entry. If that entry was removed, the site's last entry takes over.
@@ -179,7 +216,7 @@ mod tests {
 
     #[test]
     fn session_expires_after_absolute_timeout() {
-        let token = SessionToken::parse(b"1.2.64.0").unwrap();
+        let token = SessionToken::parse_list(b"1.2.64.0").next().unwrap();
         for (settings, seconds, expected) in
             [("{absoluteTimeout: 1m}", 160, false), ("{absoluteTimeout: 1m}", 161, true), ("{}", 9999, false)]
         {

@@ -306,7 +306,12 @@ impl<'a> RequestHandler<'a> {
         response: &mut ResponseHead,
     ) {
         let client = &mut self.connection.downstream;
-        routed.edit_response(self.request, &client.context, response);
+        routed.edit_response(
+            self.request,
+            &client.context,
+            &self.worker.upstream.backends().picker,
+            response,
+        );
         // An upgrade is a complete response, however long the connection then stays open.
         if let Some(limit) = route.attempt_timeout().filter(|_| response.status != 101)
             && let Some(sent_at) = exchange.sent_at()

@@ -507,17 +507,19 @@ impl Forwarder<'_> {
 
     /// Follows the planner until it yields a backend or gives up.
     async fn pick_next_backend(&mut self) -> Result<Rc<ConnectionPool>, ForwardError> {
+        if let Some(pool) = self.continue_or_end_session() {
+            self.attempts.count_retry_for_failed_backend();
+            return Ok(pool.pool_for_hop_chain(self.client.context.peer.traversed_listeners.as_ref()));
+        }
         let upstream = self.upstream;
         let mut may_await_recovery = self.attempts.is_empty();
         loop {
             match self.planner().next_attempt() {
                 NextAttempt::Try(ids) => {
                     let is_candidate = |id| ids.binary_search(&id).is_ok();
-                    let has_failed = self.attempts.log().is_some_and(|log| log.count(|_| true) > 0);
-                    let session = self
+                    let pool = self
                         .pick_session_backend()
-                        .filter(|pool| !has_failed || is_candidate(pool.backend.id));
-                    let pool = session
+                        .filter(|pool| is_candidate(pool.backend.id))
                         .or_else(|| self.pick_among(is_candidate))
                         .ok_or_else(|| self.backends_full_error())?;
                     self.attempts.count_retry_for_failed_backend();
@@ -554,7 +556,24 @@ impl Forwarder<'_> {
     /// Picks the backend of the request's session, unless it is at capacity.
     fn pick_session_backend(&self) -> Option<Rc<ConnectionPool>> {
         let session_id = self.client.context.session_backend_id.get()?;
-        self.pick_among(|id| id == session_id)
+        let backends = self.upstream.backends();
+        let index = backends.picker.pick_for_session(session_id, self.pick_hint.site)?;
+        Some(Rc::clone(&backends.pools[index]))
+    }
+
+    /// Returns the session's backend if the attempts so far say nothing against it, and ends the session if it
+    /// is unreachable. After any other failure, only this request goes elsewhere.
+    fn continue_or_end_session(&self) -> Option<Rc<ConnectionPool>> {
+        let context = &self.client.context;
+        let id = context.session_backend_id.get()?;
+        let log = self.attempts.log();
+        if log.is_some_and(|log| log.is_unreachable(id)) {
+            context.session_backend_id.set(None);
+            return None;
+        }
+        let hops = context.peer.traversed_listeners.as_ref();
+        let is_loop = self.upstream.backends().picker.looping_backend_ids(hops).contains(&id);
+        self.pick_session_backend().filter(|_| !is_loop && log.is_none_or(AttemptLog::has_no_backend_failure))
     }
 
     fn pick_among(&self, is_candidate: impl Fn(u64) -> bool) -> Option<Rc<ConnectionPool>> {

@@ -43,6 +43,8 @@ pub struct BackendPicker<D> {
     /// connections, but get no new traffic.
     sites_after_pending: Option<Vec<usize>>,
     pending_sites: Vec<SiteId>,
+    /// The sites that serve only the routes that name them.
+    route_only_sites: Vec<SiteId>,
     /// Whether requests go to the first site in `failover_order` unless a route names another.
     uses_failover: bool,
     /// The version of the listener's routes that matches this picker's sites.
@@ -124,6 +126,7 @@ impl<D> BackendPicker<D> {
             failover_order: Vec::new(),
             sites_after_pending: None,
             pending_sites: Vec::new(),
+            route_only_sites: Vec::new(),
             uses_failover: true,
             route_generation: 0,
             unavailable_message: NOT_DISCOVERED_MESSAGE.to_owned(),
@@ -265,6 +268,31 @@ impl<D> BackendPicker<D> {
         let mut backends =
             self.candidate_sites(hint.site).flat_map(|site| &site.tiers).flat_map(Tier::backends);
         backends.any(|index| !tried(&self.backends[index]) && !self.is_at_capacity(index))
+    }
+
+    /// Returns `true` if `backend` is in `site` or, if that is `None`, in a site that may serve any request.
+    pub fn is_in_scope(&self, backend: &Backend<D>, site: Option<SiteId>) -> bool {
+        let own_site = SiteId::from_name(&backend.site);
+        site.map_or_else(|| !self.route_only_sites.contains(&own_site), |site| site == own_site)
+    }
+
+    /// Returns `true` if a client's session stays on `backend`. Weight and load do not matter, and a sidecar
+    /// that has yet to check the backend relies on the one that started the session. A failing backend keeps
+    /// its sessions only while it is used as a last resort.
+    pub fn keeps_sessions(&self, backend: &Backend<D>, site: Option<SiteId>) -> bool {
+        let health = backend.health();
+        if (health.is_usable() || health == HealthStatus::Pending) && !backend.is_ejected() {
+            return self.is_in_scope(backend, site);
+        }
+        let mut in_rotation =
+            self.candidate_sites(site).flat_map(|site| &site.tiers).flat_map(Tier::backends);
+        in_rotation.any(|index| self.backends[index].id == backend.id)
+    }
+
+    /// Returns the index of a session's backend, unless it is unavailable or at capacity.
+    pub fn pick_for_session(&self, backend_id: u64, site: Option<SiteId>) -> Option<usize> {
+        let index = self.backends.iter().position(|backend| backend.id == backend_id)?;
+        (self.keeps_sessions(&self.backends[index], site) && !self.is_at_capacity(index)).then_some(index)
     }
 
     /// Returns the IDs of the backends that would cause a proxy loop, because they point to a listener in
@@ -493,6 +521,7 @@ impl<D> BackendPicker<D> {
             picker.backend_sets.push((id, Arc::clone(&site.backend_set)));
             picker.append_unavailable_reasons(site);
             if !is_failover_site {
+                picker.route_only_sites.push(id);
                 continue;
             }
             ejected = ejected.or_else(ejected_tiers);
