@@ -82,6 +82,11 @@ impl CandidateSet {
         self.field_indexes = by_field.into_iter().map(to_field_index).collect();
     }
 
+    /// Returns all candidates, most specific first.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &MatchCandidate> {
+        self.sorted.iter()
+    }
+
     /// Returns the route of the most specific candidate that matches the request.
     pub(super) fn find(&self, request: &RequestView<'_>, query: &[u8]) -> Option<usize> {
         let first_match = |positions: &[usize], before: usize| {
@@ -138,12 +143,33 @@ impl MatchCandidate {
     }
 
     pub(super) fn matches(&self, request: &RequestView<'_>, query: &[u8]) -> bool {
-        self.method.is_none_or(|method| method.as_str().as_bytes() == request.head.method())
+        self.may_match(request, request.head.method(), query, |_| false)
+    }
+
+    /// Returns `true` if the request would match with `method`, given suitable values for the unknown headers.
+    #[inline]
+    pub(super) fn may_match(
+        &self,
+        request: &RequestView<'_>,
+        method: &[u8],
+        query: &[u8],
+        is_unknown: impl Fn(&str) -> bool,
+    ) -> bool {
+        self.method.is_none_or(|expected| expected.as_str().as_bytes() == method)
             && self.grpc_method.as_ref().is_none_or(|method| {
                 grpc_method_name(request.head.path()).is_some_and(|name| method.is_match(name))
             })
             && self.fields.iter().all(|(field, expected)| {
-                field.extract(request, query).is_some_and(|value| expected.matches(&value))
+                matches!(field, RequestField::Header(name) if is_unknown(name))
+                    || field.extract(request, query).is_some_and(|value| expected.matches(&value))
+            })
+    }
+
+    /// Returns `true` if the match asks for the method or a header of CORS preflight requests.
+    pub(super) fn targets_preflights(&self) -> bool {
+        self.method == Some(HttpMethod::Options)
+            || self.fields.iter().any(|(field, _)| {
+                matches!(field, RequestField::Header(name) if name.starts_with("access-control-request-"))
             })
     }
 

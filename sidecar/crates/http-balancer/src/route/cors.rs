@@ -2,8 +2,8 @@
 
 use crds::config::{Cors, CorsOrigin};
 use sidecar_http_types::{
-    message::{RequestHead, ResponseHead},
-    reply::{LocalReply, TEXT_CONTENT_TYPE},
+    message::{RequestHead, ResponseHead, parse_header_lines},
+    reply::{GRPC_CONTENT_TYPE, LocalReply, TEXT_CONTENT_TYPE},
 };
 
 const REQUEST_METHOD: &str = "access-control-request-method";
@@ -47,11 +47,8 @@ impl CorsPolicy {
 
     /// Returns the response to a preflight request, or `None` for any other request. An origin that is not
     /// allowed gets no CORS headers, which makes the browser cancel its request.
-    pub(super) fn answer_preflight(&self, request: &RequestHead) -> Option<LocalReply> {
-        if request.method() != b"OPTIONS" || request.fields.get("origin").is_none() {
-            return None;
-        }
-        request.fields.get(REQUEST_METHOD)?;
+    pub(crate) fn answer_preflight(&self, request: &RequestHead) -> Option<LocalReply> {
+        requested_method(request)?;
         let mut lines =
             "Vary: Origin, Access-Control-Request-Method, Access-Control-Request-Headers\r\n".to_owned();
         if let Some(origin) = self.allowed_origin(request) {
@@ -74,9 +71,32 @@ impl CorsPolicy {
         response.edit_headers(&REPLACED_HEADERS.map(str::to_owned), lines.as_bytes());
     }
 
-    /// Adds the CORS headers to a redirect or an error, so that scripts can read it.
+    /// Sets the CORS headers of the sidecar's own response, so that scripts can read it.
     pub(crate) fn edit_local_reply(&self, request: &RequestHead, reply: &mut LocalReply) {
-        reply.extra_headers.push_str(&self.response_lines(request, String::new));
+        // A denial can carry the headers of an external authorization service.
+        let is_kept = |line: &&str| {
+            let name = line.split(':').next().unwrap_or_default();
+            !REPLACED_HEADERS.iter().any(|replaced| name.eq_ignore_ascii_case(replaced))
+        };
+        let kept: String = reply.extra_headers.split_inclusive('\n').filter(is_kept).collect();
+        let names = || {
+            // A successful reply from a login endpoint can have the user's tokens in its headers.
+            let own = parse_header_lines(kept.as_bytes()).filter(|_| !reply.status.is_success());
+            let retry = reply.retry_after.map(|_| &b"Retry-After"[..]);
+            let grpc = (reply.content_type == GRPC_CONTENT_TYPE).then_some(&b"grpc-status, grpc-message"[..]);
+            join(own.map(|(name, _)| name).chain(retry).chain(grpc))
+        };
+        let lines = self.response_lines(request, names);
+        reply.extra_headers = kept + &lines;
+    }
+
+    /// Returns `true` if the origin is allowed, along with the method and headers that a preflight asks for.
+    pub(super) fn allows(&self, request: &RequestHead) -> bool {
+        self.allowed_origin(request).is_some()
+            && requested_method(request).is_none_or(|method| {
+                (matches!(method, b"GET" | b"HEAD" | b"POST") || self.methods.contains(method))
+                    && requested_headers(request).all(|name| self.headers.contains(name))
+            })
     }
 
     /// `header_names` lists the headers of the response.
@@ -114,6 +134,13 @@ impl NameList {
         if has_wildcard(names) { Self::All } else { Self::Only(names.join(", ")) }
     }
 
+    fn contains(&self, name: &[u8]) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(names) => names.split(", ").any(|other| other.as_bytes().eq_ignore_ascii_case(name)),
+        }
+    }
+
     /// Appends the list as `header`. `all` returns the value for a wildcard.
     fn write(&self, header: &str, all: impl FnOnce() -> String, lines: &mut String) {
         match self {
@@ -121,6 +148,20 @@ impl NameList {
             Self::Only(names) => write_header(header, names, lines),
         }
     }
+}
+
+/// Returns the method that a preflight request announces, or `None` for any other request.
+pub(super) fn requested_method(request: &RequestHead) -> Option<&[u8]> {
+    if request.method() != b"OPTIONS" || request.fields.get("origin").is_none() {
+        return None;
+    }
+    request.fields.get(REQUEST_METHOD)
+}
+
+/// Returns the names of the headers that a preflight request announces.
+pub(super) fn requested_headers(request: &RequestHead) -> impl Iterator<Item = &[u8]> {
+    let names = request.fields.get_all(REQUEST_HEADERS).flat_map(|list| list.split(|byte| *byte == b','));
+    names.map(<[u8]>::trim_ascii).filter(|name| !name.is_empty())
 }
 
 fn has_wildcard(list: &[String]) -> bool {

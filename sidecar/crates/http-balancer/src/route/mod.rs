@@ -6,6 +6,7 @@
 mod canary;
 mod candidates;
 mod cors;
+mod cors_routes;
 mod counters;
 mod edits;
 mod filter_set;
@@ -34,7 +35,9 @@ use sidecar_http_types::{
     reply::{LocalReply, Rejection},
 };
 
-pub(super) use self::{counters::RouteCounters, matches::RequestMatcher, mirror::Mirror, view::RequestView};
+pub(super) use self::{
+    cors::CorsPolicy, counters::RouteCounters, matches::RequestMatcher, mirror::Mirror, view::RequestView,
+};
 use self::{
     filter_set::FilterSet,
     session::{Session, SessionPolicy},
@@ -65,6 +68,15 @@ pub(super) struct ListenerRoutes {
     listener: String,
     table: RouteTable,
     routes: Vec<Route>,
+    has_cors: bool,
+}
+
+/// A CORS filter, and the route and site that have it.
+#[derive(Clone, Copy)]
+pub(super) struct MatchedCors<'a> {
+    pub(super) policy: &'a CorsPolicy,
+    route_index: usize,
+    site_index: Option<usize>,
 }
 
 /// A compiled routing rule.
@@ -147,11 +159,12 @@ impl ListenerRoutes {
             let retry = RetryPolicy::new(&config.settings.retries.policy, route.retry.as_ref());
             Route::new(route, retry, site_errors, counters)
         });
-        let routes = routes.collect();
+        let routes: Vec<Route> = routes.collect();
         if !problems.is_empty() {
             return Err(problems);
         }
-        Ok(Some(Self { listener: config.name.clone(), table, routes }))
+        let has_cors = routes.iter().any(|route| route.cors_policies().next().is_some());
+        Ok(Some(Self { listener: config.name.clone(), table, routes, has_cors }))
     }
 
     /// Matches a request to a route and selects its destination. If the request continues a session, its
@@ -168,6 +181,11 @@ impl ListenerRoutes {
         // `OPTIONS *` addresses the whole server.
         let path = path::normalize(if raw_path.is_empty() || raw_path == b"*" { b"/" } else { raw_path });
         let matched = self.table.find(request, &path, query);
+        if self.has_cors
+            && let Some(decision) = self.answer_unroutable_preflight(request, matched)
+        {
+            return Ok(decision);
+        }
         let Some(MatchedRoute { route_index, prefix_len }) = matched else {
             return Err(Rejection::NoRoute { listener: self.listener.clone() });
         };
@@ -182,8 +200,7 @@ impl ListenerRoutes {
                 route.select_site(request, picker, random).ok_or_else(|| self.zero_weight_error(route))?,
             ),
         };
-        let filters =
-            site_index.and_then(|index| route.site_filters[index].as_deref()).unwrap_or(&route.filters);
+        let filters = route.filters_for_site(site_index);
         if let Some(reply) = filters.cors.as_ref().and_then(|cors| cors.answer_preflight(head)) {
             return Ok(RouteDecision::Respond(route, site_index, reply));
         }
@@ -214,6 +231,36 @@ impl ListenerRoutes {
         let site = site_index.map(|index| route.sites[index]);
         let filters = Some(filters);
         Ok(RouteDecision::Forward(RoutedRequest { route: Some(route), filters, site, site_index, path }))
+    }
+
+    /// Answers a preflight that would not reach the CORS filter of the request that it announces.
+    fn answer_unroutable_preflight(
+        &self,
+        request: &RequestView<'_>,
+        matched: Option<MatchedRoute>,
+    ) -> Option<RouteDecision<'_>> {
+        cors::requested_method(request.head)?;
+        let MatchedCors { policy, route_index, site_index } = self.find_cors(request)?;
+        let route = &self.routes[route_index];
+        let has_destination = route.sites.is_empty() || !route.split.is_empty();
+        if has_destination && matched.is_some_and(|matched| matched.route_index == route_index) {
+            return None;
+        }
+        Some(RouteDecision::Respond(route, site_index, policy.answer_preflight(request.head)?))
+    }
+
+    /// Returns the CORS filter for a request that has no site yet. If several may apply, one that allows the
+    /// request is preferred.
+    pub(super) fn find_cors(&self, request: &RequestView<'_>) -> Option<MatchedCors<'_>> {
+        if !self.has_cors {
+            return None;
+        }
+        let possible = cors_routes::find_possible_routes(&self.table, request).into_iter();
+        let filters = possible.flat_map(|route_index| {
+            let policies = self.routes[route_index].cors_policies();
+            policies.map(move |(site_index, policy)| MatchedCors { policy, route_index, site_index })
+        });
+        filters.min_by_key(|cors| !cors.policy.allows(request.head))
     }
 
     /// Returns `true` if a backend could interpret `path` as one that does not belong to this route.
@@ -298,6 +345,16 @@ impl Route {
         }
     }
 
+    pub(super) fn filters_for_site(&self, site_index: Option<usize>) -> &FilterSet {
+        site_index.and_then(|index| self.site_filters[index].as_deref()).unwrap_or(&self.filters)
+    }
+
+    /// Returns the CORS filter of each site with the site's index, or the route's own if it names no sites.
+    fn cors_policies(&self) -> impl Iterator<Item = (Option<usize>, &CorsPolicy)> {
+        let indices = (0..self.sites.len()).map(Some).chain(self.sites.is_empty().then_some(None));
+        indices.filter_map(|index| Some((index, self.filters_for_site(index).cors.as_ref()?)))
+    }
+
     /// Returns the session that the request continues. A session ends if its canary is withdrawn.
     fn find_session(
         &self,
@@ -371,6 +428,10 @@ impl Route {
 }
 
 impl RoutedRequest<'_> {
+    pub(super) fn cors(&self) -> Option<&CorsPolicy> {
+        self.filters?.cors.as_ref()
+    }
+
     /// Records the status of the response in the route's counters.
     pub(super) fn record_response(&self, status: u16) {
         if let Some(route) = self.route {

@@ -53,6 +53,11 @@ impl TrafficSplit {
         Self { sites: refs.map(weighted).collect(), split_by: route.split_by.clone() }
     }
 
+    /// Returns `true` if all weights are zero.
+    pub(super) fn is_empty(&self) -> bool {
+        self.sites.is_empty()
+    }
+
     /// Selects a site by weight from among the most eligible ones. Returns `None` if all weights are zero.
     /// `random(n)` must return a number below `n`.
     pub(super) fn select(

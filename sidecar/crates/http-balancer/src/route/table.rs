@@ -115,6 +115,18 @@ impl RouteTable {
             prefix_len = path[..prefix_len].iter().rposition(|byte| *byte == b'/')?;
         }
     }
+
+    /// Returns all candidates for a normalized path, in the order in which [`Self::find`] prefers them.
+    pub(super) fn candidates(&self, path: &[u8]) -> Vec<&MatchCandidate> {
+        let key = uppercase_escapes(path);
+        let exact = self.exact.get(&*key).into_iter().flat_map(CandidateSet::iter);
+        let regexes = self.regexes.iter().filter(|(expected, _)| expected.is_match(path));
+        // This runs before authentication, so a long path must not cost one hash per segment.
+        let longest = self.prefixes.keys().map(|prefix| prefix.len()).max().unwrap_or(0).min(key.len());
+        let ends = (0..=longest).rev().filter(|end| key.get(*end).is_none_or(|byte| *byte == b'/'));
+        let prefixes = ends.filter_map(|end| self.prefixes.get(&key[..end])).flat_map(CandidateSet::iter);
+        exact.chain(regexes.map(|(_, candidate)| candidate)).chain(prefixes).collect()
+    }
 }
 
 #[cfg(test)]

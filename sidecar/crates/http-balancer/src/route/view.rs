@@ -31,8 +31,7 @@ impl<'a> RequestView<'a> {
         if name.eq_ignore_ascii_case("host") {
             return Some(Cow::Borrowed(self.head.host()));
         }
-        let mut reserved = self.identity_headers.iter().map(String::as_str).chain([CLIENT_ID_HEADER]);
-        match reserved.find(|reserved_name| is_equivalent_header_name(name.as_bytes(), reserved_name)) {
+        match self.find_identity_header(name) {
             Some(reserved_name) => {
                 let is_same_name =
                     |added_name: &[u8]| added_name.eq_ignore_ascii_case(reserved_name.as_bytes());
@@ -44,6 +43,13 @@ impl<'a> RequestView<'a> {
             }
             None => join_values(self.head.fields.get_all(name)),
         }
+    }
+
+    /// Returns the identity header that an application could take `name` for.
+    #[inline]
+    pub(super) fn find_identity_header(&self, name: &str) -> Option<&'a str> {
+        let mut reserved = self.identity_headers.iter().map(String::as_str).chain([CLIENT_ID_HEADER]);
+        reserved.find(|reserved_name| is_equivalent_header_name(name.as_bytes(), reserved_name))
     }
 
     /// Returns the value of each cookie with this name.

@@ -3,12 +3,13 @@
 
 use std::{future::poll_fn, pin::pin, rc::Rc, task::Poll};
 
+use http::StatusCode;
 use http2::Reason;
 use sidecar_auth::AuthMethod;
 use sidecar_http_types::{
     message::{BadRequest, GrpcStatus, RequestEdits, RequestHead, ResponseHead},
     peer::DownstreamPeer,
-    reply::Rejection,
+    reply::{LocalReply, Rejection},
 };
 
 use super::{
@@ -24,7 +25,7 @@ use crate::{
         access_log::RequestLog, mesh_access,
     },
     metrics::ProtectiveLimit,
-    route::{RequestView, Route, RouteDecision, RoutedRequest},
+    route::{CorsPolicy, RequestView, Route, RouteDecision, RoutedRequest},
     settings::ListenerSettings,
     stream::RequestUpload,
     upstream::{ForwardError, UpstreamExchange, UpstreamRequest, forward},
@@ -83,7 +84,11 @@ pub(super) async fn reject_malformed(
     let filters = worker.filters();
     let _log = RequestLog::start(&worker.filter_state, &filters, &connection.downstream.context, request);
     let rejection = mesh_access::reject_malformed(&connection.downstream.context, bad);
-    connection.reject(worker, request.unwrap_or(&RequestHead::default()), &rejection, true).await
+    let empty = RequestHead::default();
+    let cors = request.and_then(|request| find_cors(worker, &filters, request, &[]));
+    let request = request.unwrap_or(&empty);
+    let reply = with_cors(connection.record_rejection(worker, request, &rejection), cors, request);
+    connection.send_reply(worker, request, &reply, true).await
 }
 
 /// Takes a valid request through its phases: filters, routing, fetching a response, and relaying it.
@@ -103,11 +108,14 @@ async fn handle_request(
 
     let filtered = match handler.run_filters(&peer, &settings, changes).await {
         Ok(filtered) => filtered,
-        Err(local) => return handler.respond_locally(&local).await,
+        Err(local) => {
+            let reply = handler.build_local_reply(local, changes);
+            return handler.respond_locally(&reply).await;
+        }
     };
     let routed = match handler.route(filtered.user, changes) {
         Ok(routed) => routed,
-        Err(local) => return handler.respond_locally(&local).await,
+        Err(reply) => return handler.respond_locally(&reply).await,
     };
 
     let inflight = InflightRequest::start(worker, handler.log.started_at());
@@ -141,7 +149,7 @@ async fn handle_request(
     };
     let next = match next {
         Some(next) => next,
-        None => Box::pin(handler.terminate_revoked()).await,
+        None => Box::pin(handler.terminate_revoked(&routed)).await,
     };
 
     if let Some(status) = handler.connection.downstream.context.effective_status() {
@@ -213,7 +221,7 @@ impl<'a> RequestHandler<'a> {
         &mut self,
         user: Option<Rc<str>>,
         changes: &mut HeaderChanges,
-    ) -> Result<RoutedRequest<'a>, FilterResponse> {
+    ) -> Result<RoutedRequest<'a>, LocalReply> {
         let upstream = &self.worker.upstream;
         let picker = &upstream.backends().picker;
         let Some(routes) = self.filters.routes_for_generation(picker.route_generation()) else {
@@ -227,8 +235,8 @@ impl<'a> RequestHandler<'a> {
             added_header_lines: &changes.added_headers,
         };
         let random = |bound| upstream.random_below(bound);
-        match routes.route(&view, &client.context, picker, random).map_err(FilterResponse::Rejection)? {
-            RouteDecision::Forward(routed) => {
+        match routes.route(&view, &client.context, picker, random) {
+            Ok(RouteDecision::Forward(routed)) => {
                 if let (Some(route), Some(filters)) = (routed.route, routed.filters) {
                     self.log.set_route(route.name());
                     client.deadlines.override_timeouts(route.override_timeouts(client.deadlines.timeouts));
@@ -236,16 +244,17 @@ impl<'a> RequestHandler<'a> {
                 }
                 Ok(routed)
             }
-            RouteDecision::Respond(route, index, response) => {
+            Ok(RouteDecision::Respond(route, index, response)) => {
                 self.log.set_route(route.name());
                 route.record_response(index, response.status.as_u16());
-                Err(FilterResponse::Local(response))
+                Err(response)
             }
-            RouteDecision::InvalidSite(route, index, rejection) => {
+            Ok(RouteDecision::InvalidSite(route, index, rejection)) => {
                 self.log.set_route(route.name());
                 route.record_response(Some(index), rejection.status().as_u16());
-                Err(FilterResponse::Rejection(rejection))
+                Err(self.build_rejection(&rejection, route.filters_for_site(Some(index)).cors.as_ref()))
             }
+            Err(rejection) => Err(self.build_local_reply(FilterResponse::Rejection(rejection), changes)),
         }
     }
 
@@ -340,18 +349,31 @@ impl<'a> RequestHandler<'a> {
         )
     }
 
+    /// Builds the reply to a request that was stopped before a site was selected.
+    #[cold]
+    fn build_local_reply(&self, response: FilterResponse, changes: &HeaderChanges) -> LocalReply {
+        let cors = find_cors(self.worker, self.filters, self.request, &changes.added_headers);
+        match response {
+            FilterResponse::Local(reply) => with_cors(reply, cors, self.request),
+            // A browser hides the status of a failed preflight. Answering it costs no more than rejecting it,
+            // and lets the page see the 429 of the request that follows.
+            FilterResponse::Rejection(rejection) => cors
+                .filter(|_| rejection.status() == StatusCode::TOO_MANY_REQUESTS)
+                .and_then(|cors| cors.answer_preflight(self.request))
+                .unwrap_or_else(|| self.build_rejection(&rejection, cors)),
+        }
+    }
+
+    /// Counts a rejection, and returns its reply.
+    fn build_rejection(&self, rejection: &Rejection, cors: Option<&CorsPolicy>) -> LocalReply {
+        with_cors(self.connection.record_rejection(self.worker, self.request, rejection), cors, self.request)
+    }
+
     /// Ends a request that a filter or a route has answered without a backend.
-    async fn respond_locally(&mut self, response: &FilterResponse) -> NextAction {
+    async fn respond_locally(&mut self, reply: &LocalReply) -> NextAction {
         self.log.finish(false);
         let has_unread_body = !self.upload.discard(&mut self.connection.downstream.stream);
-        match response {
-            FilterResponse::Rejection(rejection) => {
-                self.connection.reject(self.worker, self.request, rejection, has_unread_body).await
-            }
-            FilterResponse::Local(response) => {
-                self.connection.send_reply(self.worker, self.request, response, has_unread_body).await
-            }
-        }
+        self.connection.send_reply(self.worker, self.request, reply, has_unread_body).await
     }
 
     /// Ends a request for which [`Self::fetch`] got no response.
@@ -379,32 +401,47 @@ impl<'a> RequestHandler<'a> {
                 // connection too. The client then reconnects and authenticates again.
                 let close =
                     is_framing_lost || !self.upload.discard(&mut client.stream) || self.had_pinned_connection;
-                let mut reply = self.connection.record_rejection(self.worker, request, refusal);
-                if let Some(cors) = routed.filters.and_then(|filters| filters.cors.as_ref()) {
-                    cors.edit_local_reply(request, &mut reply);
-                }
+                let reply = self.build_rejection(refusal, routed.cors());
                 self.connection.send_reply(self.worker, request, &reply, close).await
             }
         }
     }
 
     /// Terminates an in-flight request whose client is no longer authorized.
-    async fn terminate_revoked(&mut self) -> NextAction {
+    async fn terminate_revoked(&mut self, routed: &RoutedRequest<'_>) -> NextAction {
         let Self { worker, request, .. } = *self;
         tracing::debug!(listener = %worker.listener_name(), "terminating request: client is no longer authorized");
         let client = &mut self.connection.downstream;
         client.context.record_failure("Revoked");
         if client.context.status.get().is_none() {
             client.context.record_body_bytes(self.upload.bytes_sent(), 0);
-            return self
-                .connection
-                .reject(worker, request, &Rejection::Forbidden { has_token: false }, true)
-                .await;
+            let reply = self.build_rejection(&Rejection::Forbidden { has_token: false }, routed.cors());
+            return self.connection.send_reply(worker, request, &reply, true).await;
         }
         client.context.grpc_status.set(request.is_grpc_call.then_some(GrpcStatus::CANCELLED));
         client.stream.transport.reset(Reason::CANCEL);
         NextAction::Abort
     }
+}
+
+/// Returns the CORS filter of the route that a request would have taken.
+fn find_cors<'a>(
+    worker: &HttpWorker,
+    filters: &'a Filters,
+    head: &RequestHead,
+    added_header_lines: &[u8],
+) -> Option<&'a CorsPolicy> {
+    let routes = filters.routes_for_generation(worker.upstream.backends().picker.route_generation())?;
+    let view =
+        RequestView { head, user: None, identity_headers: filters.identity_headers(), added_header_lines };
+    Some(routes.find_cors(&view)?.policy)
+}
+
+fn with_cors(mut reply: LocalReply, cors: Option<&CorsPolicy>, request: &RequestHead) -> LocalReply {
+    if let Some(cors) = cors {
+        cors.edit_local_reply(request, &mut reply);
+    }
+    reply
 }
 
 /// Builds the upstream request, with the edits from the filters and the route.

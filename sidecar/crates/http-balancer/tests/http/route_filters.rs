@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use sidecar_http_types::message::MAX_HEAD_BYTES;
 use testkit::wait_until;
 
 use crate::{
@@ -165,4 +166,97 @@ async fn cors_with_credentials_sends_no_wildcard() {
         "{:?}",
         response.headers
     );
+}
+
+/// Returns a route whose CORS filter allows only the origin `https://NAME.example`.
+fn cors_route(name: &str, route_match: &Value) -> Value {
+    let cors = json!({
+        "allowOrigins": [format!("https://{name}.example")], "allowCredentials": true,
+        "allowMethods": ["*"], "allowHeaders": ["*"], "exposeHeaders": ["*"],
+    });
+    json!({"name": name, "matches": [route_match], "filters": [{"type": "CORS", "cors": cors}]})
+}
+
+#[tokio::test]
+async fn preflight_uses_route_of_announced_request() {
+    let with_header =
+        |path, name, value| json!({"path": {"value": path}, "headers": [{"name": name, "value": value}]});
+    let (sidecar, _backends) = start_with_two_sites(json!([
+        cors_route("put", &json!({"method": "PUT"})),
+        cors_route("delete", &json!({"method": "DELETE"})),
+        cors_route("red", &with_header("/team", "X-Team", "red")),
+        cors_route("blue", &with_header("/team", "X-Team", "blue")),
+        cors_route("cookie", &with_header("/beta", "Cookie", "beta=1")),
+        cors_route("host", &with_header("/host", "Host", "b")),
+        cors_route("own", &json!({"path": {"value": "/own"}, "method": "PUT"})),
+        {"name": "options", "matches": [{"path": {"value": "/own"}, "method": "OPTIONS"}]},
+        {"name": "plain", "matches": [{"path": {"value": "/team"}}]},
+    ]))
+    .await;
+    for (origin, method, path, headers, expected) in [
+        ("put", "PUT", "/a/b", "", "allowed"),
+        ("delete", "DELETE", "/", "", "allowed"),
+        ("put", "DELETE", "/", "", "denied"),
+        ("put", "PATCH", "/", "", "no route"),
+        ("red", "GET", "/team", "x-a,x-team", "allowed"),
+        ("blue", "GET", "/team/a", "X-Team", "allowed"),
+        ("put", "PUT", "/team", "x-team", "denied"),
+        ("red", "GET", "/team", "x-a", "forwarded"),
+        ("cookie", "POST", "/beta", "", "allowed"),
+        ("host", "POST", "/host", "", "no route"),
+        ("own", "PUT", "/own", "", "forwarded"),
+    ] {
+        let lines = format!(
+            "Origin: https://{origin}.example\r\nAccess-Control-Request-Method: {method}\r\n\
+             Access-Control-Request-Headers: {headers}\r\n"
+        );
+        let response = request(&sidecar, &format!("OPTIONS {path}"), &lines).await;
+        let outcome =
+            match (response.status(), &*response.text(), response.header("access-control-allow-origin")) {
+                (200, "", Some(_)) => "allowed",
+                (200, "", None) => "denied",
+                (200, "one", None) => "forwarded",
+                (404, _, None) => "no route",
+                other => panic!("{other:?}"),
+            };
+        assert_eq!(outcome, expected, "{path} {lines}");
+    }
+}
+
+#[tokio::test]
+async fn own_responses_have_cors_headers() {
+    let backend = MockBackend::named("one").await;
+    let denial = "HTTP/1.1 401 No\r\nAccess-Control-Allow-Origin: *\r\nContent-Length: 0\r\n\r\n";
+    let authorizer = MockBackend::returning(denial).await;
+    let external =
+        json!({"authentication": {"external": {"url": format!("http://{}/", authorizer.address)}}});
+    let large_header = format!("X-Large: {}\r\n", "x".repeat(MAX_HEAD_BYTES));
+    for (settings, weight, headers, status) in [
+        (json!({}), 1, "Content-Length: x\r\n", 400),
+        (external, 1, "", 401),
+        (json!({"maxBodySize": "1Ki"}), 1, "Content-Length: 2000\r\n", 413),
+        (json!({"rateLimits": [{"name": "all", "requests": 1, "per": "1h"}]}), 1, "", 429),
+        (json!({}), 1, large_header.as_str(), 431),
+        (json!({}), 0, "", 503),
+    ] {
+        let mut route = cors_route("shop", &json!({"method": "POST"}));
+        route["backendRefs"] = json!([{"name": "one", "weight": weight}]);
+        let one = TestSite::new("one", &[backend.address]);
+        let sidecar = start_with_routes(one, TestSite::new("two", &[]), json!([route]), settings).await;
+        let foreign = request(&sidecar, "POST /", &format!("Origin: https://other.test\r\n{headers}")).await;
+        assert_eq!(foreign.header("access-control-allow-origin"), None, "{status}");
+        let response =
+            request(&sidecar, "POST /", &format!("Origin: https://shop.example\r\n{headers}")).await;
+        assert_eq!(
+            (
+                response.status(),
+                lines_with_prefix(&response, "access-control-allow-origin"),
+                response.header("vary")
+            ),
+            (status, vec!["access-control-allow-origin: https://shop.example"], Some("Origin"))
+        );
+        if status == 429 {
+            assert!(response.header("access-control-expose-headers").unwrap().contains("Retry-After"));
+        }
+    }
 }

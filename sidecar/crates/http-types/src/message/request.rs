@@ -589,21 +589,25 @@ impl RequestHead {
         copy.load_decoded(pseudo_headers, fields.into_iter())
     }
 
-    /// Extracts only the method, path and host from an invalid request head. Returns `false` if even those
-    /// cannot be parsed.
+    /// Extracts only the method, path, host and origin from an invalid request head. Returns `false` if even
+    /// those cannot be parsed.
     pub fn parse_partial(&mut self, bytes: &[u8]) -> bool {
         *self = Self::default();
         let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let first = lines.by_ref().find(|line| !line.is_empty()).unwrap_or_default();
         let mut tokens = first.split(|byte| *byte == b' ').map(visible_ascii_prefix);
         let (Some(method), Some(path)) = (tokens.next(), tokens.next()) else { return false };
-        let host = lines.take_while(|line| !line.is_empty()).find_map(|line| {
-            let colon = line.iter().position(|byte| *byte == b':')?;
-            let is_host = line[..colon].trim_ascii().eq_ignore_ascii_case(b"host");
-            is_host
-                .then(|| [b"Host: ", visible_ascii_prefix(line[colon + 1..].trim_ascii()), b"\r\n"].concat())
-        });
-        let head = [method, b" ", path, b" HTTP/1.1\r\n", &host.unwrap_or_default(), b"\r\n"].concat();
+        let copy_header = |name: &[u8]| {
+            let line = lines.clone().take_while(|line| !line.is_empty()).find_map(|line| {
+                let colon = line.iter().position(|byte| *byte == b':')?;
+                let value = visible_ascii_prefix(line[colon + 1..].trim_ascii());
+                let is_match = line[..colon].trim_ascii().eq_ignore_ascii_case(name);
+                is_match.then(|| [name, b": ", value, b"\r\n"].concat())
+            });
+            line.unwrap_or_default()
+        };
+        let headers = [copy_header(b"Host"), copy_header(b"Origin")].concat();
+        let head = [method, b" ", path, b" HTTP/1.1\r\n", &headers, b"\r\n"].concat();
         // Only syntax and size errors prevent extracting the method, path and host. Ignore other errors,
         // because the request is already being rejected.
         let error = self.parse(&head).err();
