@@ -31,6 +31,7 @@ mod template_check;
 pub mod template_depth;
 pub mod template_environment;
 mod template_formats;
+mod template_yaml;
 mod unknown;
 mod validator;
 mod yaml;

@@ -14,7 +14,13 @@ use minijinja::{
     value::{Rest, Value, ValueKind, ValueOrKwargs},
 };
 
-use super::template_formats::{b64decode, b64encode, from_json, from_yaml, to_json_text, to_yaml};
+use super::{
+    template_formats::{
+        b64decode, b64encode, escape_xml_whitespace, from_json, from_yaml, make_json_portable, to_json_text,
+        unescape_xml_whitespace, urlencode_path,
+    },
+    template_yaml::to_yaml,
+};
 
 /// The instruction limit (MiniJinja fuel) for rendering one template. Processing [`BYTES_PER_INSTRUCTION`]
 /// bytes of data counts as one instruction.
@@ -42,10 +48,15 @@ pub fn build_environment(max_value_bytes: u64) -> Result<Environment<'static>, E
     environment.set_fuel(Some(MAX_RENDER_INSTRUCTIONS));
     environment.set_formatter(move |output, state, value| {
         check_size(std::slice::from_ref(value), max_value_bytes)?;
-        match state.auto_escape() {
-            AutoEscape::Json => escape_formatter(output, state, value),
-            _ => escape_formatter(output, state, &to_json_text(value)?),
-        }
+        let text = match state.auto_escape() {
+            _ if value.is_safe() => value.clone(),
+            AutoEscape::Json => {
+                Value::from_safe_string(make_json_portable(&filters::escape(state, value)?.to_string()))
+            }
+            AutoEscape::Html => escape_xml_whitespace(&filters::escape(state, &to_json_text(value)?)?)?,
+            _ => to_json_text(value)?,
+        };
+        escape_formatter(output, state, &text)
     });
     for (names, fuel) in [
         (&SIZE_CHECKING_FILTERS[..], max_value_bytes / BYTES_PER_INSTRUCTION),
@@ -61,10 +72,7 @@ pub fn build_environment(max_value_bytes: u64) -> Result<Environment<'static>, E
     }
     let encode_path = move |value: &Value| -> Result<String, Error> {
         check_size(std::slice::from_ref(value), max_value_bytes / 3)?;
-        match value.kind() {
-            ValueKind::Bool => filters::urlencode(&to_json_text(value)?),
-            _ => filters::urlencode(value),
-        }
+        urlencode_path(value)
     };
     environment.add_filter("urlencode_path", encode_path);
     // Jinja's `urlencode` leaves slashes unencoded, which would break a URL whose password contains one.
@@ -126,9 +134,30 @@ fn apply_filter_with_size_limit(
         _ => ".txt",
     })?;
     let mut inner = template.new_state();
-    let result = inner.apply_filter(name, &with_input_as_json_text(name, args)?)?;
+    let result = apply_builtin_filter(&mut inner, name, with_input_as_json_text(name, args)?)?;
     state.consume_fuel(inner.fuel_levels().map_or(0, |(consumed, _)| consumed))?;
     Ok(result)
+}
+
+/// Applies a built-in filter, and adapts output that is meant for HTML to the parsers of configuration files.
+fn apply_builtin_filter(state: &mut State, name: &str, mut args: Vec<Value>) -> Result<Value, Error> {
+    // `escape | trim` must still see the line breaks of the original text.
+    if matches!(name, "indent" | "replace" | "trim")
+        && let Some(input) = args.first().and_then(unescape_xml_whitespace)
+    {
+        args[0] = input;
+        return escape_xml_whitespace(&state.apply_filter(name, &args)?);
+    }
+    let result = state.apply_filter(name, &args)?;
+    let portable_json = || make_json_portable(result.as_str().unwrap_or_default());
+    match (name, state.auto_escape()) {
+        ("e" | "escape", _) if args.first().is_some_and(Value::is_safe) => Ok(result),
+        // Drop the "safe" mark, which would turn a following `escape` off.
+        ("tojson", AutoEscape::None) => Ok(portable_json().into()),
+        ("tojson", _) | ("e" | "escape", AutoEscape::Json) => Ok(Value::from_safe_string(portable_json())),
+        ("e" | "escape", _) => escape_xml_whitespace(&result),
+        _ => Ok(result),
+    }
 }
 
 /// Converts the input of a filter that treats it as text, so that the filter sees what `{{ input }}` would

@@ -1,7 +1,7 @@
-//! Template filters that read and write JSON, YAML and base64. Their errors never quote the input, which may be
+//! Template filters for JSON, YAML, XML, URLs and base64. Their errors never quote the input, which may be
 //! secret.
 
-use std::{cell::Cell, fmt, io, iter};
+use std::{cell::Cell, fmt, iter};
 
 use base64::{
     Engine, alphabet,
@@ -26,6 +26,9 @@ const BASE64_DECODER: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
+/// XML parsers turn these characters into spaces in an attribute, and a carriage return into a line feed anywhere.
+const XML_WHITESPACE: [(&str, &str); 3] = [("\t", "&#9;"), ("\n", "&#10;"), ("\r", "&#13;")];
+
 pub(super) fn from_json(text: &str) -> Result<Value, Error> {
     serde_json::from_str(text).map_err(|_| invalid_input("invalid JSON"))
 }
@@ -35,11 +38,84 @@ pub(super) fn from_json(text: &str) -> Result<Value, Error> {
 pub(super) fn to_json_text(value: &Value) -> Result<Value, Error> {
     match value.kind() {
         ValueKind::Bool | ValueKind::None | ValueKind::Seq | ValueKind::Map | ValueKind::Iterable => {
-            let json = filters::tojson(value, None, iter::empty::<(&str, Value)>().collect::<Kwargs>())?;
-            // Copy the text to drop the "safe" mark, which would turn `escape` off.
-            Ok(json.to_string().into())
+            to_json(value).map(Value::from)
         }
         _ => Ok(value.clone()),
+    }
+}
+
+pub(super) fn to_json(value: &Value) -> Result<String, Error> {
+    let json = filters::tojson(value, None, iter::empty::<(&str, Value)>().collect::<Kwargs>())?;
+    Ok(make_json_portable(json.as_str().unwrap_or_default()))
+}
+
+/// Rewrites JSON so that YAML and TOML parsers read the same strings and numbers from it.
+pub(super) fn make_json_portable(json: &str) -> String {
+    let mut portable = String::with_capacity(json.len());
+    let mut is_in_string = false;
+    let mut characters = json.chars().peekable();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => portable.extend(iter::once(character).chain(characters.next())),
+            _ if is_in_string && needs_escape(character) => {
+                portable.push_str(&format!("\\u{:04x}", u32::from(character)));
+            }
+            // YAML 1.1 reads `1e21` as a string. A number needs a fraction and a signed exponent.
+            'e' if !is_in_string && portable.ends_with(|last: char| last.is_ascii_digit()) => {
+                let has_fraction =
+                    portable.trim_end_matches(|last: char| last.is_ascii_digit()).ends_with('.');
+                portable.push_str(if has_fraction { "e" } else { ".0e" });
+                portable.push(characters.next_if(|sign| matches!(sign, '+' | '-')).unwrap_or('+'));
+            }
+            _ => {
+                is_in_string ^= character == '"';
+                portable.push(character);
+            }
+        }
+    }
+    portable
+}
+
+/// Returns `true` if some YAML or TOML parser rejects the character, or takes it for a line break.
+pub(super) fn needs_escape(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+}
+
+/// Completes the escaping of HTML text, so that an XML parser reads it unchanged from an element or an attribute.
+pub(super) fn escape_xml_whitespace(html: &Value) -> Result<Value, Error> {
+    let text =
+        XML_WHITESPACE.iter().fold(html.to_string(), |text, (raw, escaped)| text.replace(raw, escaped));
+    if text.contains(|character| matches!(character, '\0'..' ' | '\u{fffe}' | '\u{ffff}')) {
+        let message = "XML cannot contain control characters; use b64encode";
+        return Err(Error::new(ErrorKind::BadEscape, message));
+    }
+    Ok(Value::from_safe_string(text))
+}
+
+/// Reverts [`escape_xml_whitespace`]. Returns `None` if `value` is not a text that it has changed.
+pub(super) fn unescape_xml_whitespace(value: &Value) -> Option<Value> {
+    let xml = value.as_str().filter(|xml| value.is_safe() && !xml.contains(|character| character < ' '))?;
+    let text = XML_WHITESPACE.iter().fold(xml.to_owned(), |text, (raw, escaped)| text.replace(escaped, raw));
+    (text != xml).then(|| Value::from_safe_string(text))
+}
+
+/// Percent-encodes a value, except for its slashes. A map becomes a query string without its null values.
+pub(super) fn urlencode_path(value: &Value) -> Result<String, Error> {
+    let encode = |value: &Value| filters::urlencode(&to_json_text(value)?);
+    match value.kind() {
+        ValueKind::None => Ok(String::new()),
+        ValueKind::Map => {
+            let mut parameters = Vec::new();
+            for key in value.try_iter()? {
+                let item = value.get_item(&key)?;
+                if !item.is_none() && !item.is_undefined() {
+                    parameters.push(format!("{}={}", encode(&key)?, encode(&item)?));
+                }
+            }
+            Ok(parameters.join("&"))
+        }
+        _ => encode(value),
     }
 }
 
@@ -55,29 +131,6 @@ pub(super) fn from_yaml(text: &str) -> Result<Value, Error> {
         measured.and_then(|()| serde_yaml::from_str(text)).map_err(|_| invalid())?;
     document.apply_merge().map_err(|_| invalid())?;
     Ok(Serde(document).into())
-}
-
-/// Formats a value as YAML in block style. Like Helm's `toYaml`, it omits the final line break.
-pub(super) fn to_yaml(value: &Value, max_bytes: u64) -> Result<String, Error> {
-    struct LimitedBuffer(Vec<u8>, u64);
-
-    impl io::Write for LimitedBuffer {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            if (self.0.len() + bytes.len()) as u64 > self.1 {
-                return Err(io::ErrorKind::OutOfMemory.into());
-            }
-            self.0.write(bytes)
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
-    let mut buffer = LimitedBuffer(Vec::new(), max_bytes);
-    serde_yaml::to_writer(&mut buffer, require_defined(value)?).map_err(|_| ErrorKind::OutOfFuel)?;
-    let text = String::from_utf8_lossy(&buffer.0);
-    Ok(text.strip_suffix('\n').unwrap_or(&text).to_owned())
 }
 
 pub(super) fn b64encode(value: &Value) -> Result<String, Error> {
@@ -96,7 +149,7 @@ pub(super) fn b64decode(text: &str) -> Result<String, Error> {
         .map_err(|_| invalid_input("the decoded value is not UTF-8"))
 }
 
-fn require_defined(value: &Value) -> Result<&Value, Error> {
+pub(super) fn require_defined(value: &Value) -> Result<&Value, Error> {
     if value.is_undefined() { Err(ErrorKind::UndefinedError.into()) } else { Ok(value) }
 }
 

@@ -295,6 +295,7 @@ impl From<Error> for TemplateError {
         let detail = match error.kind() {
             ErrorKind::OutOfFuel => return Self::ResourceLimitExceeded(line),
             ErrorKind::SyntaxError
+            | ErrorKind::BadEscape
             | ErrorKind::UnknownFilter
             | ErrorKind::UnknownFunction
             | ErrorKind::UnknownMethod
