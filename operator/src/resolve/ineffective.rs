@@ -12,7 +12,7 @@ use crds::{
     policy::{BackendReference, CaptureMode, CapturedName, InjectionMode, MeshSpec, SidecarPolicySpec},
     units::Address,
 };
-use validation::{Problem, find_ineffective_settings};
+use validation::{Problem, find_ineffective_settings, find_latent_template_errors};
 
 use super::files::resolve_files;
 use crate::{
@@ -40,7 +40,17 @@ pub(crate) fn policy_warnings(spec: &SidecarPolicySpec, is_combined: bool) -> Ve
         check_unix_sockets(spec, &mut warnings);
         check_pod_settings(spec, &config, &mut warnings);
     }
-    warnings.into_iter().map(|warning| warning.with_path_prefix("spec")).collect()
+    warnings
+        .into_iter()
+        .map(|warning| warning.with_path_prefix("spec"))
+        .chain(latent_template_errors(spec))
+        .collect()
+}
+
+/// Returns the warnings about templates that fail for some values.
+pub(crate) fn latent_template_errors(spec: &SidecarPolicySpec) -> Vec<Problem> {
+    let errors = spec.files.iter().flat_map(|files| find_latent_template_errors(&resolve_files(files)));
+    errors.map(|error| error.with_path_prefix("spec")).collect()
 }
 
 /// Converts `spec` without looking up its Services, so that every list keeps its indices.

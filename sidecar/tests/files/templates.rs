@@ -43,3 +43,60 @@ fn upstream_lists_live_members() {
     let problem = "prefix /members/ has more than 10000 keys or 4 MiB";
     retry(problem, || get(sidecar.admin_address, "/ready").filter(|(_, body)| body.contains(problem)));
 }
+
+/// Runs `sidecar check` on a template that has `body` inside a loop. Returns the output if it is rejected.
+fn check_loop_body(body: &str) -> Option<String> {
+    let text = format!("{{% for name, address in members | items %}}\n{body}{{% endfor %}}");
+    let template = json!({"text": text, "values": [{"name": "members", "prefix": "/members/"}]});
+    let directory = tempfile::tempdir().unwrap();
+    let files = json!({"directory": directory.path(), "items": [{"path": "a", "template": template}]});
+    let path = directory.path().join("sidecar.yaml");
+    fs::write(&path, json!({"kv": {"port": free_port()}, "files": files}).to_string()).unwrap();
+    let (code, output, error) = run(&["check", "--config", path.to_str().unwrap()]);
+    (code != Some(0)).then(|| output + &error)
+}
+
+#[test]
+fn check_finds_errors_in_loops_and_branches() {
+    for (body, expected) in [
+        ("{{ adress }}", "use address"),
+        ("{{ address | trimm }}", "filter trimm"),
+        ("{{ address | replace('a') }}", "missing argument"),
+        ("{{ (address | from_json)[0].strip() }}", "method strip"),
+        ("{{ address.host }}", "no fields"),
+        ("{{ members[name].host }}", "no fields"),
+        ("{{ (address | split(':'))[1] + 1 }}", "convert a string"),
+        ("{% if name %}{% endif %}{{ loop.indx }}", "loop.indx"),
+        ("{{ members | map('trimm') }}", "filter trimm"),
+        ("{{ members | selectattr('a', 'nope') }}", "test nope"),
+        ("{% for a, b in members %}{% endfor %}", "only its keys"),
+        ("{% for a in members if typo %}{% endfor %}", "typo is undefined"),
+        ("{% for a in typo | items %}{% endfor %}", "typo is undefined"),
+        ("{% else %}{{ address }}", "address is undefined"),
+        ("{% if name %}{% elif address %}{{ env('A') }}{% endif %}", "function env"),
+        ("{{ name if address else typo }}", "typo is undefined"),
+        ("{{ name or typo }}", "typo is undefined"),
+        ("{{ name[:typo] }}", "typo is undefined"),
+        ("{{ 'a' < name < typo }}", "typo is undefined"),
+        ("{{ name | default(typo) }}", "typo is undefined"),
+    ] {
+        let error = check_loop_body(body).expect(body);
+        assert!(error.contains("line 2 of the template") && error.contains(expected), "{body}: {error}");
+    }
+}
+
+#[test]
+fn check_accepts_valid_loops_and_branches() {
+    for body in [
+        "{{ (address | from_json).host }}{{ (address | split(':'))[1] | int + loop.index }}",
+        "{{ loop.cycle(1, 2) }}{{ loop.previtem[0] if not loop.first }}{{ members | map('trim') | select('lower') }}",
+        "{% if a is defined and a %}{{ a.b }}{% endif %}{{ b if b is defined }}",
+        "{% if a | default('') != '' %}{{ a }}{% endif %}{{ b | default(c) | default(1) }}",
+        "{% if address is mapping %}{{ address.host }}{% endif %}",
+        "{% if 'newer' is filter %}{{ 'a' | newer }}{% endif %}",
+        "{% if name %}{% set a = 1 %}{% set address = address | from_json %}{% endif %}{{ a }}{{ address.b }}",
+        "{% set n = namespace(a=0) %}{% for a in members recursive %}{% set n.a = loop([]) %}{% endfor %}{{ n.a }}",
+    ] {
+        assert_eq!(check_loop_body(body), None, "{body}");
+    }
+}

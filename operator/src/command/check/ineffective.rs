@@ -6,11 +6,12 @@ use crds::{names::annotations, policy::SidecarPolicy};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Client, api::ListParams};
 use serde::Deserialize;
-use validation::empty_feature_warning;
+use validation::{Problem, empty_feature_warning};
 
 use crate::{
     command::{
         cluster::injected_pods::visit_unfinished_pods,
+        finding::Severity,
         manifests::{
             documents::{Document, all_objects},
             templates,
@@ -18,16 +19,22 @@ use crate::{
     },
     index::empty_features,
     inject::select::{is_cluster_scoped, selector_matches, selects_everything},
-    resolve::ineffective::policy_warnings,
+    resolve::ineffective::{latent_template_errors, policy_warnings},
 };
 
 /// Describes the settings of `policy`, which is one of `proposed`, that have no effect or cannot work.
-pub(super) fn describe_settings(policy: &SidecarPolicy, proposed: &[SidecarPolicy]) -> Vec<String> {
+pub(super) fn describe_settings(
+    policy: &SidecarPolicy,
+    proposed: &[SidecarPolicy],
+) -> Vec<(Severity, String)> {
     let mut others = proposed.iter().filter(|other| !ptr::eq(*other, policy));
     let may_be_combined = others.any(|other| other.spec.combine || other.spec.mesh.is_some());
     let settings = policy_warnings(&policy.spec, may_be_combined);
     let warnings = empty_features::recorded(policy).map(empty_feature_warning).chain(settings);
-    warnings.map(|warning| warning.to_string()).collect()
+    let errors = latent_template_errors(&policy.spec);
+    let severity =
+        |warning: &Problem| if errors.contains(warning) { Severity::Error } else { Severity::Note };
+    warnings.map(|warning| (severity(&warning), warning.to_string())).collect()
 }
 
 /// Describes a `podSelector` that matches no pod in the manifests or the cluster. Returns `None` if the

@@ -64,8 +64,7 @@ pub(super) async fn check_files(
         problems.extend(unusable_addresses(policy).into_iter().map(|text| (Severity::Error, text)));
         problems
             .extend(describe_unprotected_ports(&policy.spec).into_iter().map(|text| (Severity::Note, text)));
-        let settings = ineffective::describe_settings(policy, &policies);
-        problems.extend(settings.into_iter().map(|text| (Severity::Note, text)));
+        problems.extend(ineffective::describe_settings(policy, &policies));
         if problems.iter().all(|(severity, _)| *severity != Severity::Error) {
             findings.push(Finding::new(Severity::Ok, format!("{title} is valid")));
             let selector = ineffective::describe_unmatched_selector(policy, &owner, &manifests, client).await;

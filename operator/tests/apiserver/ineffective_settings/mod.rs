@@ -121,6 +121,26 @@ fn proposed_policy_is_accepted_with_warnings() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn template_error_in_loop_fails_check_but_keeps_policy_valid() -> Result<()> {
+    let text = "{% for name in members %}{{ typo }}{% endfor %}";
+    let item =
+        json!({"path": "a", "template": {"text": text, "values": [{"name": "members", "prefix": "/m/"}]}});
+    let manifest = policy("a", &json!({"kv": {}, "files": {"mountPath": "/config", "items": [item]}}));
+    let output = check_manifest(NO_CLUSTER, "shop", &manifest)?;
+    ensure!(output.contains("typo is undefined") && !output.contains("is valid"), "{output}");
+
+    let (server, client) = cluster_with_controller().await?;
+    let namespace = server.create_namespace("template-loop").await?;
+    let policies: Api<SidecarPolicy> = Api::namespaced(client, &namespace);
+    policies.create(&Default::default(), &serde_json::from_str(&manifest)?).await?;
+    wait_for_warnings(&policies, "a", &["files.items[0].template.text".to_owned()].into()).await?;
+    let conditions = policies.get("a").await?.status.context("no status")?.conditions;
+    let mentions = conditions.iter().filter(|condition| condition.message.contains("typo"));
+    ensure!(mentions.count() == 1, "{conditions:?}");
+    Ok(())
+}
+
 #[test]
 fn examples_have_no_warnings() -> Result<()> {
     let mut valid = 0;

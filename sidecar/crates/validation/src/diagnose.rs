@@ -39,6 +39,7 @@ pub(super) fn diagnose_undecodable(
     let files = value.get("files").and_then(|files| Files::deserialize(files).ok());
     problems.extend(files.iter().flat_map(file_items::check_files));
     problems.extend(files.iter().flat_map(file_items::check_templates));
+    problems.extend(files.iter().flat_map(file_items::find_latent_template_errors));
     let mut rejected = merge_into_invalid_config(text, problems, SchemaFindings::check(schema, text, value));
     if rejected.problems.is_empty() {
         let mut problems = vec![problem_from_serde_error(value)];

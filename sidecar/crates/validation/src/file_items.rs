@@ -5,7 +5,11 @@ use crds::config::{
     FileItem, FileItemSettings, Files, MAX_FILE_KEY_LEN, MAX_FILE_SIZE, MAX_FILES_START_TIMEOUT, Reload,
 };
 
-use super::{Problem, field_scope::FieldScope, template_check};
+use super::{
+    Problem,
+    field_scope::FieldScope,
+    template_check::{self, Strictness},
+};
 
 pub(super) fn check_files(files: &Files) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -34,19 +38,32 @@ pub(super) fn check_files(files: &Files) -> Vec<Problem> {
     problems
 }
 
-/// Returns the errors in template bodies. Each error affects only its own file.
+/// Returns an error for each template that can never render. Each error affects only its own file.
 pub(super) fn check_templates(files: &Files) -> Vec<Problem> {
-    let check = |(index, item): (usize, &FileItem)| {
-        let template = item.template.as_ref()?;
-        let names = |is_map: bool| {
-            let values = template.values.iter().filter(|value| value.prefix.is_some() == is_map);
-            values.map(|value| value.name.as_str()).collect::<Vec<_>>()
-        };
-        let error = template_check::check_template(&template.text, &names(false), &names(true)).err()?;
-        let message = format!("line {} of the template has an error: {}", error.line, error.cause);
-        Some(Problem::for_field(format!("files.items[{index}].template.text"), message, error.remedy))
+    let items = files.items.iter().enumerate();
+    items.filter_map(|(index, item)| check_template(index, item, Strictness::Lenient)).collect()
+}
+
+/// Returns the errors in templates that may still render for some values, such as a misspelled name in a loop.
+/// The `check` commands reject these. Elsewhere they are warnings, because stored policies must stay valid.
+pub fn find_latent_template_errors(files: &Files) -> Vec<Problem> {
+    let check = |(index, item)| {
+        check_template(index, item, Strictness::Strict)
+            .filter(|_| check_template(index, item, Strictness::Lenient).is_none())
     };
     files.items.iter().enumerate().filter_map(check).collect()
+}
+
+fn check_template(index: usize, item: &FileItem, strictness: Strictness) -> Option<Problem> {
+    let template = item.template.as_ref()?;
+    let names = |is_map: bool| {
+        let values = template.values.iter().filter(|value| value.prefix.is_some() == is_map);
+        values.map(|value| value.name.as_str()).collect::<Vec<_>>()
+    };
+    let error =
+        template_check::check_template(&template.text, &names(false), &names(true), strictness).err()?;
+    let message = format!("line {} of the template has an error: {}", error.line, error.cause);
+    Some(Problem::for_field(format!("files.items[{index}].template.text"), message, error.remedy))
 }
 
 fn check_item(item: &FileItem, scope: &mut FieldScope<'_>) {

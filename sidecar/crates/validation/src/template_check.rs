@@ -1,11 +1,12 @@
-//! Statically detects templates that cannot render for any input.
+//! Statically detects errors in templates.
 //!
-//! The check walks the syntax tree and tracks what is certain about each expression. It only reports errors
-//! that every rendering would hit, so an error in just one branch of a condition is accepted. A work budget
-//! bounds the check's time and memory. Once the budget is used up, the rest of the template is accepted
-//! unchecked.
+//! The check walks the syntax tree and tracks what is certain about each expression. A work budget bounds the
+//! check's time and memory. Once the budget is used up, the rest of the template is accepted unchecked.
 
-use std::{cell::Cell, collections::BTreeMap};
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+};
 
 use minijinja::{
     Environment, Error, ErrorKind,
@@ -33,6 +34,7 @@ const CONST_EVAL_WORK_UNITS: usize = 10;
 /// result is treated as unknown.
 const CONST_EVAL_MAX_INSTRUCTIONS: u64 = 100;
 const CONST_EVAL_MAX_VALUE_BYTES: u64 = 4096;
+const MAX_SUGGESTED_NAME_BYTES: usize = 64;
 
 /// Filters that always return a string.
 const STRING_FILTERS: [&str; 11] = [
@@ -53,7 +55,49 @@ const STRING_FILTERS: [&str; 11] = [
 /// value that is always undefined is still reported as a mistake.
 const FILTERS_ACCEPTING_UNDEFINED: [&str; 3] = ["tojson", "urlencode", "urlencode_path"];
 
-/// An error that prevents a template from ever rendering.
+/// Tests with which a template finds out whether a name exists, or what type it has.
+const GUARD_TESTS: [&str; 11] = [
+    "boolean",
+    "defined",
+    "float",
+    "int",
+    "integer",
+    "iterable",
+    "mapping",
+    "number",
+    "sequence",
+    "string",
+    "undefined",
+];
+
+const LOOP_FIELDS: [&str; 11] = [
+    "depth",
+    "depth0",
+    "first",
+    "index",
+    "index0",
+    "last",
+    "length",
+    "nextitem",
+    "previtem",
+    "revindex",
+    "revindex0",
+];
+
+/// The methods of `loop`, which is the only value that has any.
+const LOOP_METHODS: [&str; 2] = ["changed", "cycle"];
+
+/// Selects the errors that a check reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Strictness {
+    /// Only errors that every rendering would hit. These invalidate a policy, so adding to them would reject
+    /// stored policies.
+    Lenient,
+    /// Errors in any loop or branch, and unknown names that rendering would ignore.
+    Strict,
+}
+
+/// An error in a template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TemplateCheckError {
     pub(crate) line: usize,
@@ -62,7 +106,12 @@ pub(crate) struct TemplateCheckError {
 }
 
 /// Checks a template, given the names of the strings and of the maps that are available to it.
-pub(crate) fn check_template(text: &str, strings: &[&str], maps: &[&str]) -> Result<(), TemplateCheckError> {
+pub(crate) fn check_template(
+    text: &str,
+    strings: &[&str],
+    maps: &[&str],
+    strictness: Strictness,
+) -> Result<(), TemplateCheckError> {
     let analyze = || {
         let mut environment = build_environment(CONST_EVAL_MAX_VALUE_BYTES).map_err(syntax_error)?;
         environment.set_fuel(Some(CONST_EVAL_MAX_INSTRUCTIONS));
@@ -75,11 +124,15 @@ pub(crate) fn check_template(text: &str, strings: &[&str], maps: &[&str]) -> Res
         });
         let mut scope: Scope<'_> = functions.collect();
         scope.extend(strings.iter().map(|name| (*name, AbstractValue::AnyString)));
-        scope.extend(maps.iter().map(|name| (*name, AbstractValue::Json)));
+        let is_strict = strictness == Strictness::Strict;
+        let map = if is_strict { AbstractValue::StringMap } else { AbstractValue::Json };
+        scope.extend(maps.iter().map(|name| (*name, map.clone())));
         let names = [strings, maps].concat();
         let analyzer = Analyzer {
             environment: &environment,
             input_names: &names,
+            is_strict,
+            guarded_names: RefCell::default(),
             remaining_budget: Cell::new(WORK_BUDGET),
         };
         analyzer.check_statement(&tree, &mut scope)
@@ -132,8 +185,16 @@ enum AbstractValue {
     Constant(Value),
     /// A list with at least one item.
     NonEmptyList,
-    /// The map of a key prefix, the result of `from_json` or `from_yaml`, or a part of one of these.
+    /// The result of `from_json` or `from_yaml`, or a part of it.
     Json,
+    /// The map of a key prefix.
+    StringMap,
+    /// The keys and values of such a map.
+    StringPairs,
+    /// A list of strings.
+    Strings,
+    /// The variable `loop`.
+    Loop,
     /// The built-in function `range`.
     RangeFunction,
 }
@@ -147,6 +208,15 @@ impl AbstractValue {
             ValueKind::Seq | ValueKind::Iterable if value.len().is_some_and(|len| len > 0) => {
                 Self::NonEmptyList
             }
+            _ => Self::Unknown,
+        }
+    }
+
+    /// Returns the value that iterating or unpacking this one yields.
+    fn item(&self) -> Self {
+        match self {
+            Self::StringMap | Self::Strings => Self::AnyString,
+            Self::StringPairs => Self::Strings,
             _ => Self::Unknown,
         }
     }
@@ -167,6 +237,9 @@ type Scope<'a> = BTreeMap<&'a str, AbstractValue>;
 struct Analyzer<'a> {
     environment: &'a Environment<'static>,
     input_names: &'a [&'a str],
+    is_strict: bool,
+    /// The names that the template has tested or given a default. A strict check assumes nothing about them.
+    guarded_names: RefCell<BTreeSet<String>>,
     remaining_budget: Cell<usize>,
 }
 
@@ -188,6 +261,47 @@ impl<'a> Analyzer<'a> {
     /// Copies the scope for a branch, if the budget allows it.
     fn clone_scope_for_branch(&self, scope: &Scope<'a>) -> Option<Scope<'a>> {
         self.try_spend_work_budget(scope.len()).then(|| scope.clone())
+    }
+
+    /// Combines the results of two branches, only one of which is rendered.
+    fn join_branches<T>(
+        &self,
+        first: Result<T, TemplateCheckError>,
+        second: Result<T, TemplateCheckError>,
+    ) -> Result<T, TemplateCheckError> {
+        if self.is_strict { first.and(second) } else { second.or(first) }
+    }
+
+    /// Checks expressions that a lenient check skips.
+    fn check_if_strict<'e>(
+        &self,
+        expressions: impl IntoIterator<Item = &'e Expr<'a>>,
+        scope: &Scope<'a>,
+    ) -> Result<(), TemplateCheckError>
+    where
+        'a: 'e,
+    {
+        let mut checked = expressions.into_iter().filter(|_| self.is_strict);
+        checked.try_for_each(|expression| self.eval(expression, scope).map(drop))
+    }
+
+    /// Records that the template is prepared for `expression` to be undefined, or to have another type.
+    fn guard(&self, expression: &Expr<'a>) {
+        match expression {
+            Expr::Var(variable) => self.guarded_names.borrow_mut().extend([variable.id.to_owned()]),
+            Expr::GetAttr(field) => self.guard(&field.expr),
+            Expr::GetItem(item) => self.guard(&item.expr),
+            Expr::Filter(filter) if matches!(filter.name, "default" | "d") => {
+                if let Some(CallArg::Pos(fallback)) = filter.args.first() {
+                    self.guard(fallback);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn is_guarded(&self, name: &str) -> bool {
+        self.is_strict && self.guarded_names.borrow().contains(name)
     }
 
     fn check_block(&self, statements: &[Stmt<'a>], scope: &mut Scope<'a>) -> Result<(), TemplateCheckError> {
@@ -212,23 +326,10 @@ impl<'a> Analyzer<'a> {
                     let first = self.check_block(&branch.true_body, scope);
                     let second = self.check_block(&branch.false_body, &mut other);
                     merge_scopes(scope, other);
-                    second.or(first)
+                    self.join_branches(first, second)
                 }
             },
-            Stmt::ForLoop(for_loop) => {
-                let items = self.eval_rejecting_undefined(&for_loop.iter, scope)?;
-                let Some(mut inner) = self.clone_scope_for_branch(scope) else { return Ok(()) };
-                inner.insert("loop", AbstractValue::Unknown);
-                assign_variables(&for_loop.target, AbstractValue::Unknown, &mut inner);
-                let body = self.check_block(&for_loop.body, &mut inner);
-                if matches!(items, AbstractValue::NonEmptyList) && for_loop.filter_expr.is_none() {
-                    return body;
-                }
-                let Some(mut other) = self.clone_scope_for_branch(scope) else { return Ok(()) };
-                let otherwise = self.check_block(&for_loop.else_body, &mut other);
-                merge_scopes(scope, other);
-                otherwise.or(body)
-            }
+            Stmt::ForLoop(for_loop) => self.check_loop(for_loop, scope),
             Stmt::WithBlock(with) => {
                 let Some(mut inner) = self.clone_scope_for_branch(scope) else { return Ok(()) };
                 for (target, source) in &with.assignments {
@@ -255,6 +356,32 @@ impl<'a> Analyzer<'a> {
         }
     }
 
+    fn check_loop(
+        &self,
+        for_loop: &ast::ForLoop<'a>,
+        scope: &mut Scope<'a>,
+    ) -> Result<(), TemplateCheckError> {
+        let items = self.eval_rejecting_undefined(&for_loop.iter, scope)?;
+        if matches!((&items, &for_loop.target), (AbstractValue::StringMap, Expr::List(_) | Expr::Tuple(_))) {
+            let remedy = "add the items filter, as in {% for key, value in name | items %}";
+            return Err(error_at(&for_loop.iter, "a loop over a map yields only its keys", remedy));
+        }
+        let Some(mut inner) = self.clone_scope_for_branch(scope) else { return Ok(()) };
+        assign_variables(&for_loop.target, items.item(), &mut inner);
+        self.check_if_strict(&for_loop.filter_expr, &inner)?;
+        inner.insert("loop", AbstractValue::Loop);
+        let body = self.check_block(&for_loop.body, &mut inner);
+        if matches!(items, AbstractValue::NonEmptyList) && for_loop.filter_expr.is_none() {
+            return body;
+        }
+        let Some(mut other) = self.clone_scope_for_branch(scope) else {
+            return self.join_branches(body, Ok(()));
+        };
+        let otherwise = self.check_block(&for_loop.else_body, &mut other);
+        merge_scopes(scope, other);
+        self.join_branches(body, otherwise)
+    }
+
     /// Like [`Self::eval`], for positions where an undefined value is an error.
     fn eval_rejecting_undefined(
         &self,
@@ -264,6 +391,19 @@ impl<'a> Analyzer<'a> {
         match self.eval(expression, scope)? {
             AbstractValue::Undefined => Err(self.undefined_error(expression)),
             inferred => Ok(inferred),
+        }
+    }
+
+    /// Suggests a similar name if there is one, because it may be a loop's variable instead of a value.
+    fn unknown_name_error(&self, expression: &Expr<'_>, name: &str, scope: &Scope<'a>) -> TemplateCheckError {
+        let error = self.undefined_error(expression);
+        let is_similar =
+            |other: &str| name.len() <= MAX_SUGGESTED_NAME_BYTES && strsim::osa_distance(name, other) == 1;
+        match scope.keys().find(|other| is_similar(other)) {
+            Some(similar) => {
+                TemplateCheckError { remedy: format!("use {similar}, or add it to values"), ..error }
+            }
+            None => error,
         }
     }
 
@@ -292,26 +432,38 @@ impl<'a> Analyzer<'a> {
                 .map(|()| if items.is_empty() { AbstractValue::Unknown } else { AbstractValue::NonEmptyList })
         };
         Ok(match expression {
-            Expr::Var(variable) => scope.get(variable.id).cloned().unwrap_or(AbstractValue::Undefined),
+            Expr::Var(variable) => match scope.get(variable.id) {
+                _ if self.is_guarded(variable.id) => AbstractValue::Unknown,
+                Some(value) => value.clone(),
+                None if self.is_strict => {
+                    return Err(self.unknown_name_error(expression, variable.id, scope));
+                }
+                None => AbstractValue::Undefined,
+            },
             Expr::Const(constant) => AbstractValue::from_value(constant.value.clone()),
             Expr::List(items) => list(&items.items)?,
             Expr::Tuple(items) => list(&items.items)?,
             Expr::Map(map) => {
                 eval_all(&map.keys).and(eval_all(&map.values)).map(|()| AbstractValue::Unknown)?
             }
-            Expr::GetAttr(field) => {
-                infer_attribute_value(&self.eval_rejecting_undefined(&field.expr, scope)?)
-            }
+            Expr::GetAttr(field) => match self.eval_rejecting_undefined(&field.expr, scope)? {
+                AbstractValue::Loop if self.is_strict && !LOOP_FIELDS.contains(&field.name) => {
+                    let remedy = format!("use one of {}", LOOP_FIELDS.join(", "));
+                    return Err(error_at(expression, format!("loop.{} is undefined", field.name), remedy));
+                }
+                parent => infer_attribute_value(&parent),
+            },
             Expr::GetItem(item) => {
                 let parent = self.eval_rejecting_undefined(&item.expr, scope)?;
                 match self.eval(&item.subscript_expr, scope)? {
                     AbstractValue::Constant(name) if name.as_str().is_some() => {
                         infer_attribute_value(&parent)
                     }
-                    _ => AbstractValue::Unknown,
+                    _ => parent.item(),
                 }
             }
             Expr::Slice(slice) => {
+                self.check_if_strict([&slice.start, &slice.stop, &slice.step].into_iter().flatten(), scope)?;
                 self.eval_rejecting_undefined(&slice.expr, scope).map(|_| AbstractValue::Unknown)?
             }
             Expr::UnaryOp(operation) => {
@@ -324,28 +476,67 @@ impl<'a> Analyzer<'a> {
             }
             Expr::BinOp(operation) => self.eval_binary_op(operation, scope)?,
             Expr::Compare(chain) => {
+                self.check_if_strict(chain.ops.iter().map(|operand| &operand.expr), scope)?;
                 self.eval_rejecting_undefined(&chain.expr, scope).map(|_| AbstractValue::Unknown)?
             }
             Expr::IfExpr(choice) => {
                 self.eval_rejecting_undefined(&choice.test_expr, scope)?;
                 let first = self.eval(&choice.true_expr, scope);
                 let second = choice.false_expr.as_ref().map(|other| self.eval(other, scope));
-                second.unwrap_or(Ok(AbstractValue::Unknown)).or(first).map(|_| AbstractValue::Unknown)?
+                self.join_branches(first, second.unwrap_or(Ok(AbstractValue::Unknown)))
+                    .map(|_| AbstractValue::Unknown)?
             }
             Expr::Filter(filter) => self.eval_filter(expression, filter, scope)?,
-            Expr::Test(test) => {
-                if !is_test(&self.environment.empty_state(), test.name) {
-                    return Err(error_at(
-                        expression,
-                        format!("test {} is unknown", test.name),
-                        "correct its name",
-                    ));
-                }
-                self.eval(&test.expr, scope)?;
-                self.eval_arguments(&test.args, scope).map(|_| AbstractValue::Unknown)?
-            }
+            Expr::Test(test) => self.check_test(expression, test, scope).map(|()| AbstractValue::Unknown)?,
             Expr::Call(call) => self.eval_call(call, scope)?,
         })
+    }
+
+    fn check_test(
+        &self,
+        expression: &Expr<'a>,
+        test: &ast::Test<'a>,
+        scope: &Scope<'a>,
+    ) -> Result<(), TemplateCheckError> {
+        self.require_test(expression, test.name)?;
+        match (test.name, &test.expr) {
+            ("filter" | "test", Expr::Const(name)) => {
+                self.guarded_names.borrow_mut().extend([name.value.to_string()])
+            }
+            (name, subject) if GUARD_TESTS.contains(&name) => self.guard(subject),
+            _ => {}
+        }
+        self.eval(&test.expr, scope)?;
+        self.eval_arguments(&test.args, scope).map(drop)
+    }
+
+    fn require_test(&self, expression: &Expr<'_>, name: &str) -> Result<(), TemplateCheckError> {
+        if is_test(&self.environment.empty_state(), name) || self.is_guarded(name) {
+            return Ok(());
+        }
+        Err(error_at(expression, format!("test {name} is unknown"), "correct its name"))
+    }
+
+    fn require_filter(&self, expression: &Expr<'_>, name: &str) -> Result<(), TemplateCheckError> {
+        if is_filter(&self.environment.empty_state(), name) || self.is_guarded(name) {
+            return Ok(());
+        }
+        Err(error_at(expression, format!("filter {name} is unknown"), "correct its name"))
+    }
+
+    /// Checks the name of the filter or test that `filter` applies to each item, as in `map('trim')`.
+    fn check_item_operation(&self, filter: &ast::Filter<'a>) -> Result<(), TemplateCheckError> {
+        let position = usize::from(matches!(filter.name, "selectattr" | "rejectattr"));
+        let Some(CallArg::Pos(argument @ Expr::Const(name))) = filter.args.get(position) else {
+            return Ok(());
+        };
+        match (filter.name, name.value.as_str()) {
+            ("map", Some(name)) => self.require_filter(argument, name),
+            ("select" | "reject" | "selectattr" | "rejectattr", Some(name)) => {
+                self.require_test(argument, name)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn eval_binary_op(
@@ -356,7 +547,9 @@ impl<'a> Analyzer<'a> {
         let left = self.eval_rejecting_undefined(&operation.left, scope)?;
         let source = match operation.op {
             // The right side may not be evaluated.
-            BinOpKind::ScAnd | BinOpKind::ScOr => return Ok(AbstractValue::Unknown),
+            BinOpKind::ScAnd | BinOpKind::ScOr => {
+                return self.check_if_strict([&operation.right], scope).map(|()| AbstractValue::Unknown);
+            }
             BinOpKind::Add => "a + b",
             BinOpKind::Sub => "a - b",
             BinOpKind::Div => "a / b",
@@ -408,19 +601,28 @@ impl<'a> Analyzer<'a> {
         scope: &Scope<'a>,
     ) -> Result<AbstractValue, TemplateCheckError> {
         let name = filter.name;
+        if let ("default" | "d", Some(input)) = (name, &filter.expr) {
+            self.guard(input);
+        }
         let input =
             filter.expr.as_ref().map_or(Ok(AbstractValue::AnyString), |input| self.eval(input, scope))?;
         let mut state = self.environment.empty_state();
-        if !is_filter(&state, name) {
-            return Err(error_at(expression, format!("filter {name} is unknown"), "correct its name"));
+        self.require_filter(expression, name)?;
+        if self.is_strict {
+            self.check_item_operation(filter)?;
         }
         if let (Some(input), AbstractValue::Undefined) = (&filter.expr, &input)
             && FILTERS_ACCEPTING_UNDEFINED.contains(&name)
         {
             return Err(self.undefined_error(input));
         }
-        let result = match name {
-            "from_json" | "from_yaml" => AbstractValue::Json,
+        let result = match (name, &input) {
+            ("from_json" | "from_yaml", _) => AbstractValue::Json,
+            ("items" | "dictsort", AbstractValue::StringMap) => AbstractValue::StringPairs,
+            ("list" | "reverse" | "sort" | "unique", AbstractValue::StringPairs | AbstractValue::Strings) => {
+                input.clone()
+            }
+            ("lines" | "split", _) if self.is_strict => AbstractValue::Strings,
             _ if STRING_FILTERS.contains(&name) => AbstractValue::AnyString,
             _ => AbstractValue::Unknown,
         };
@@ -433,6 +635,7 @@ impl<'a> Analyzer<'a> {
         let Err(error) = state.apply_filter(name, &arguments) else { return Ok(result) };
         let is_certain = match error.kind() {
             ErrorKind::OutOfFuel => false,
+            ErrorKind::UnknownFilter if self.is_guarded(name) => false,
             // The number of arguments that `format` needs depends on the format string, so this error is
             // certain only if all values are known.
             ErrorKind::MissingArgument | ErrorKind::TooManyArguments => is_exact || name != "format",
@@ -457,6 +660,7 @@ impl<'a> Analyzer<'a> {
         let arguments = self.eval_arguments(&call.args, scope)?;
         match &call.expr {
             Expr::Var(function) => match (scope.get(function.id), arguments) {
+                _ if self.is_guarded(function.id) => Ok(AbstractValue::Unknown),
                 (None | Some(AbstractValue::AnyString), _) => Err(error_at(
                     &call.expr,
                     format!("function {} is unknown", function.id),
@@ -472,13 +676,17 @@ impl<'a> Analyzer<'a> {
                 }
                 _ => Ok(AbstractValue::Unknown),
             },
-            Expr::GetAttr(method) => match self.eval_rejecting_undefined(&method.expr, scope)? {
-                AbstractValue::AnyString | AbstractValue::Constant(_) | AbstractValue::Json => {
-                    let remedy = "use a filter, as in name | trim or name | from_json | items";
-                    Err(error_at(&call.expr, format!("method {} is unknown", method.name), remedy))
+            Expr::GetAttr(method) => {
+                let may_exist = match self.eval_rejecting_undefined(&method.expr, scope)? {
+                    AbstractValue::AnyString | AbstractValue::Constant(_) | AbstractValue::Json => false,
+                    _ => !self.is_strict || LOOP_METHODS.contains(&method.name),
+                };
+                if may_exist {
+                    return Ok(AbstractValue::Unknown);
                 }
-                _ => Ok(AbstractValue::Unknown),
-            },
+                let remedy = "use a filter, as in name | trim or name | from_json | items";
+                Err(error_at(&call.expr, format!("method {} is unknown", method.name), remedy))
+            }
             other => self.eval_rejecting_undefined(other, scope).map(|_| AbstractValue::Unknown),
         }
     }
@@ -514,6 +722,7 @@ fn infer_attribute_value(parent: &AbstractValue) -> AbstractValue {
     match parent {
         AbstractValue::AnyString | AbstractValue::Constant(_) => AbstractValue::Undefined,
         AbstractValue::Json => AbstractValue::Json,
+        AbstractValue::StringMap => AbstractValue::AnyString,
         _ => AbstractValue::Unknown,
     }
 }
@@ -521,11 +730,9 @@ fn infer_attribute_value(parent: &AbstractValue) -> AbstractValue {
 fn assign_variables<'a>(target: &Expr<'a>, inferred: AbstractValue, scope: &mut Scope<'a>) {
     match target {
         Expr::Var(variable) => drop(scope.insert(variable.id, inferred)),
-        Expr::List(list) => {
-            list.items.iter().for_each(|item| assign_variables(item, AbstractValue::Unknown, scope))
-        }
+        Expr::List(list) => list.items.iter().for_each(|item| assign_variables(item, inferred.item(), scope)),
         Expr::Tuple(tuple) => {
-            tuple.items.iter().for_each(|item| assign_variables(item, AbstractValue::Unknown, scope))
+            tuple.items.iter().for_each(|item| assign_variables(item, inferred.item(), scope))
         }
         _ => {}
     }
@@ -537,6 +744,10 @@ fn merge_scopes<'a>(scope: &mut Scope<'a>, mut other: Scope<'a>) {
         match (&*inferred, other.remove(name)) {
             (AbstractValue::AnyString, Some(AbstractValue::AnyString))
             | (AbstractValue::Json, Some(AbstractValue::Json))
+            | (AbstractValue::StringMap, Some(AbstractValue::StringMap))
+            | (AbstractValue::StringPairs, Some(AbstractValue::StringPairs))
+            | (AbstractValue::Strings, Some(AbstractValue::Strings))
+            | (AbstractValue::Loop, Some(AbstractValue::Loop))
             | (AbstractValue::RangeFunction, Some(AbstractValue::RangeFunction)) => {}
             _ => *inferred = AbstractValue::Unknown,
         }
@@ -551,6 +762,10 @@ mod tests {
     use super::*;
 
     const SAMPLES: [&str; 6] = ["", "1", "a b", "%s", "[1, 2]", r#"{"a": {"a": 1}, "items": 2}"#];
+
+    fn check_template(text: &str, strings: &[&str], maps: &[&str]) -> Result<(), TemplateCheckError> {
+        super::check_template(text, strings, maps, Strictness::Lenient)
+    }
 
     /// Returns `true` if the template renders for any sample value. Undefined input to a lenient filter
     /// counts as a failure.

@@ -96,6 +96,10 @@ impl Validator {
         }
         problems.extend(config.files.iter().flat_map(file_items::check_files));
         let mut template_errors: Vec<_> = config.files.iter().flat_map(file_items::check_templates).collect();
+        // A policy's status warns about these instead.
+        if config.policy.is_none() {
+            template_errors.extend(config.files.iter().flat_map(file_items::find_latent_template_errors));
+        }
         if !self.template_errors_are_warnings {
             problems.append(&mut template_errors);
         }
