@@ -130,6 +130,7 @@ test-protocols: build ## Test WebSocket, gRPC and ACME clients and a browser wit
 	hack/install-packages openssl chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
 	e2e/bench/instructions --limits $(DEBUG)/sidecar
 	e2e/bench/mesh-instructions --limits $(DEBUG)/sidecar
+	hack/install-packages openjdk-17-jdk-headless:javac libyaml-snake-java:/usr/share/java/snakeyaml.jar
 	$(CARGO) test --workspace --test protocols
 	$(CARGO) test --workspace --lib in_browser::
 

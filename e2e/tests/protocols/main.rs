@@ -11,4 +11,6 @@ mod h2spec;
 mod login;
 mod oauth2_proxy;
 mod pebble;
+mod routes;
+mod templates;
 mod websocket;

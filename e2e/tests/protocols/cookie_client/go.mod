@@ -1,0 +1,3 @@
+module sidecar.io/tests/cookie_client
+
+go 1.26.0
