@@ -11,24 +11,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const steadyInterval = time.Millisecond
-
 // A caller sends one request and checks its response.
 type caller func() error
 
-// callSteadily starts one call per interval, whether or not earlier calls have finished. Latency includes the
-// wait for a free caller, so a stalled proxy cannot hide its delay by slowing the load.
-func callSteadily(callers []caller, duration time.Duration) error {
-	for _, call := range callers {
-		if err := call(); err != nil {
-			return err
-		}
-	}
-	timer, err := startTimer(steadyInterval)
+// callSteadily starts calls at a fixed rate, whether or not earlier ones have finished. Latency counts from when
+// a call was due, so a proxy cannot hide a delay by stalling the callers or by keeping this process off the CPU.
+func callSteadily(callers []caller, o options) error {
+	interval := time.Second / time.Duration(o.rate)
+	timer, due, err := startTimer(interval)
 	if err != nil {
 		return err
 	}
-	remaining := uint64(duration / steadyInterval)
+	remaining := uint64(o.duration / interval)
 	starts := make(chan time.Time, remaining)
 	go func() {
 		defer close(starts)
@@ -38,7 +32,8 @@ func callSteadily(callers []caller, duration time.Duration) error {
 				exit(err)
 			}
 			for range min(binary.NativeEndian.Uint64(expirations[:]), remaining) {
-				starts <- time.Now()
+				due = due.Add(interval)
+				starts <- due
 				remaining--
 			}
 		}
@@ -50,16 +45,17 @@ func callSteadily(callers []caller, duration time.Duration) error {
 	return nil
 }
 
-// startTimer returns a periodic timerfd. Go's own timers have a resolution of a millisecond in an idle
-// process, which would send requests in bursts.
-func startTimer(interval time.Duration) (*os.File, error) {
+// startTimer returns a periodic timerfd and its start. Go's own timers have a resolution of a millisecond in an
+// idle process, which would send requests in bursts.
+func startTimer(interval time.Duration) (*os.File, time.Time, error) {
 	fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK)
 	if err != nil {
-		return nil, err
+		return nil, time.Time{}, err
 	}
 	period := unix.NsecToTimespec(interval.Nanoseconds())
+	start := time.Now()
 	err = unix.TimerfdSettime(fd, 0, &unix.ItimerSpec{Interval: period, Value: period}, nil)
-	return os.NewFile(uintptr(fd), "timer"), err
+	return os.NewFile(uintptr(fd), "timer"), start, err
 }
 
 func callContinuously(callers []caller, duration time.Duration) {

@@ -1,18 +1,39 @@
-// Calls is the gRPC server and the load generator of the mesh benchmarks.
+// Calls is the load generator of the mesh and key-value benchmarks, and the servers of the mesh benchmarks.
 //
-//	calls serve ADDRESS
-//	calls http ADDRESS SECONDS       1,000 GETs of 1 KiB per second, on 8 HTTP/1.1 connections
-//	calls unary ADDRESS SECONDS      1,000 gRPC calls of 100 B per second, on one connection
-//	calls stream ADDRESS SECONDS     100 B round trips on 32 gRPC streams of one connection, at the maximum rate
-//	calls download ADDRESS SECONDS   one gRPC stream of 64 KiB messages from the server
-//	calls upload ADDRESS SECONDS     one gRPC stream of 64 KiB messages to the server
+//	calls COMMAND ADDRESS [-duration 1s] [-rate 1000] [-count 8] [-delay 0s]
 //
-// The first three clients print the number of responses, and their p50 and p99 latency in microseconds. The
-// others print bytes and elapsed microseconds. Any failed or incorrect response ends the program with status 1.
+// These clients print the number of responses, and their p50 and p99 latency in microseconds:
+//
+//	http        RATE GETs of 1 KiB per second, on COUNT HTTP/1.1 connections
+//	reconnect   the same with a new connection for each, which is silent for DELAY
+//	burst       COUNT GETs on new connections, which the server holds until all have arrived
+//	unary       RATE gRPC calls of 100 B per second, on one connection
+//	stream      100 B round trips on 32 gRPC streams of one connection, at the maximum rate
+//	pingpong    RATE round trips of 64 B per second, on COUNT TCP connections
+//	connect     the same with a new connection for each
+//	kv-get, kv-put, redis-get, redis-put
+//	            values of 100 B on COUNT connections, at the maximum rate
+//
+// These print bytes and elapsed microseconds:
+//
+//	get         COUNT GETs of 64 MiB on one connection
+//	bulk        one TCP download
+//	download    one gRPC stream of 64 KiB messages from the server
+//	upload      one gRPC stream of 64 KiB messages to the server
+//
+// These print "ready", and run until they are stopped:
+//
+//	serve       HTTP/1.1, gRPC and TCP on ports 8080, 8081 and 8082 of the IP address
+//	lookups     the operator's lookup stream, with operator.pem and operator.key from the working directory
+//	link        returns the packets of the TUN device ADDRESS after DELAY, at RATE megabytes per second
+//	idle        COUNT TCP connections, each after one round trip
+//
+// Any failed or incorrect response ends the program with status 1.
 package main
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"runtime/debug"
@@ -20,14 +41,37 @@ import (
 )
 
 // gracePeriod is how long a client may run beyond its duration.
-const gracePeriod = 20 * time.Second
+const gracePeriod = time.Minute
 
-var clients = map[string]func(address string, duration time.Duration) error{
-	"http":     runHTTP,
-	"unary":    runUnary,
-	"stream":   runStreams,
-	"download": runDownload,
-	"upload":   runUpload,
+type options struct {
+	address         string
+	duration, delay time.Duration
+	rate, count     int
+}
+
+var clients = map[string]func(options) error{
+	"http":      runHTTP,
+	"reconnect": runReconnect,
+	"burst":     runBurst,
+	"get":       runLargeGets,
+	"unary":     runUnary,
+	"stream":    runStreams,
+	"download":  runDownload,
+	"upload":    runUpload,
+	"pingpong":  runPingPong,
+	"connect":   runConnect,
+	"bulk":      runBulk,
+	"kv-get":    kvGet.run,
+	"kv-put":    kvPut.run,
+	"redis-get": redisGet.run,
+	"redis-put": redisPut.run,
+}
+
+var daemons = map[string]func(options) error{
+	"serve":   serve,
+	"lookups": serveLookups,
+	"link":    runLink,
+	"idle":    holdIdle,
 }
 
 func main() {
@@ -40,18 +84,25 @@ func main() {
 }
 
 func dispatch(arguments []string) error {
-	if len(arguments) == 2 && arguments[0] == "serve" {
-		return serve(arguments[1])
+	if len(arguments) < 2 || clients[arguments[0]] == nil && daemons[arguments[0]] == nil {
+		return errors.New("usage: calls COMMAND ADDRESS [FLAG]...; e2e/bench/calls/main.go lists the commands")
 	}
-	if len(arguments) != 3 || clients[arguments[0]] == nil {
-		return errors.New("usage: calls serve ADDRESS, or calls http|unary|stream|download|upload ADDRESS SECONDS")
+	o := options{address: arguments[1]}
+	flag.DurationVar(&o.duration, "duration", time.Second, "length of the load")
+	flag.DurationVar(&o.delay, "delay", 0, "wait before each request or packet")
+	flag.IntVar(&o.rate, "rate", 1000, "calls or megabytes per second")
+	flag.IntVar(&o.count, "count", 8, "number of connections or requests")
+	if err := flag.CommandLine.Parse(arguments[2:]); err != nil {
+		return err
 	}
-	duration, err := time.ParseDuration(arguments[2] + "s")
-	if err != nil || duration < time.Millisecond {
-		return fmt.Errorf("SECONDS must be a positive number, not %q", arguments[2])
+	if o.rate < 1 || o.count < 1 || o.duration < time.Second/time.Duration(o.rate) {
+		return errors.New("-rate, -count and -duration must allow at least one call")
 	}
-	time.AfterFunc(duration+gracePeriod, func() { exit(errors.New("timed out waiting for a response")) })
-	return clients[arguments[0]](arguments[1], duration)
+	if daemon := daemons[arguments[0]]; daemon != nil {
+		return daemon(o)
+	}
+	time.AfterFunc(o.duration+gracePeriod, func() { exit(errors.New("timed out waiting for a response")) })
+	return clients[arguments[0]](o)
 }
 
 func exit(err error) {

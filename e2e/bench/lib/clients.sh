@@ -8,6 +8,10 @@ H2_PROXIES=(ours-h2 haproxy-h2 envoy-h2)
 measure_clients() {
   local round program name
   start_proxies "${TLS_PROXIES[@]}"
+  for program in "${TLS_PROXIES[@]}"; do
+    require_cipher "$program" -tls1_3 "$TLS13_CIPHER"
+    require_cipher "$program" -tls1_2 "$TLS12_CIPHER"
+  done
   for ((round = 1; round <= ROUNDS; round++)); do
     say "TLS clients, round $round of $ROUNDS"
     for program in $(rotate "$round" "${TLS_PROXIES[@]}"); do
@@ -24,6 +28,13 @@ measure_clients() {
       sample_large_bodies "clients get" GET "$program" "$name" "$round"
     done
   done
+}
+
+# require_cipher PROGRAM VERSION_FLAG CIPHER
+require_cipher() {
+  local selected
+  selected=$(timeout 10 openssl s_client -connect "127.0.0.1:${PORTS[$1]}" "$2" 2>&1 </dev/null | sed -n 's/.*Cipher is //p') || true
+  [[ $selected == "$3" ]] || die "$1 selects the cipher '$selected' instead of $3"
 }
 
 # Approximates gRPC with many small messages, but without trailers.

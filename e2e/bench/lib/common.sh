@@ -37,6 +37,7 @@ create_work_dir() {
 
 clean_up() {
   stop_all
+  remove_namespaces
   rm -rf "$WORK"
 }
 

@@ -3,7 +3,6 @@
 # one machine, and the gossip core.
 
 KV_CLIENTS=32
-KV_VALUE=$(printf 'x%.0s' {1..100})
 # Cluster sizes for the propagation and idle benchmarks.
 KV_SPREAD_STORES=12
 KV_IDLE_STORES=100
@@ -11,12 +10,12 @@ KV_IDLE_SECONDS=20
 
 prepare_kv() {
   [[ -f $WORK/sidecar ]] || install -m 755 "$SIDECAR" "$WORK/sidecar"
-  [[ -f $WORK/workload ]] || install -m 755 "${SIDECAR%/*}/workload" "$WORK/workload"
 }
 
-# Each connection has one request in flight, as in redis-benchmark.
+# Each connection has one request in flight.
 measure_kv_redis() {
   local round program method
+  install_calls
   for program in ours valkey redis; do
     free_port
     PORTS[$program]=$PORT
@@ -25,44 +24,28 @@ measure_kv_redis() {
   start redis redis-server --port "${PORTS[redis]}" --bind 127.0.0.1 --save "" --appendonly no
   start valkey "$WORK/conda/valkey/bin/valkey-server" --port "${PORTS[valkey]}" --bind 127.0.0.1 --save "" --appendonly no
   for program in ours valkey redis; do await_tcp_port "$program" "${PORTS[$program]}"; done
-  cat >"$WORK/put.lua" <<<"wrk.method = 'PUT'; wrk.body = '$KV_VALUE'"
-  chmod 644 "$WORK/put.lua"
-  curl -sS --fail -X PUT --data-binary "$KV_VALUE" "http://127.0.0.1:${PORTS[ours]}/map?k=bench" || die "the initial PUT to the store failed"
+  for program in ours valkey redis; do run_kv_load "$program" put 0.1; done
   for ((round = 1; round <= ROUNDS; round++)); do
     say "GET and PUT of 100 B with $KV_CLIENTS connections, round $round of $ROUNDS"
     for program in $(rotate "$round" ours valkey redis); do
-      # Writing first gives the reads a value to return.
       for method in put get; do
-        if [[ $program == ours ]]; then run_kv_load_ours "$method"; else run_kv_load_redis "$method" "$program"; fi
+        run_kv_load "$program" "$method" "$LOAD_SECONDS"
         sample "kv $method cpu" "$program" "$round" "$(divide "$CPU_US" "$REQUESTS")"
-        sample "kv $method rate" "$program" "$round" "$RATE"
+        sample "kv $method rate" "$program" "$round" "$(divide "$REQUESTS" "$LOAD_SECONDS")"
       done
     done
   done
 }
 
-run_kv_load_ours() {
-  local output=$WORK/wrk.out script=()
-  [[ $1 == get ]] || script=(-s "$WORK/put.lua")
-  cpu_begin ours
-  timeout $((LOAD_SECONDS + 10)) "${AS_NOBODY[@]}" wrk -t 1 -c "$KV_CLIENTS" -d "${LOAD_SECONDS}s" "${script[@]}" "http://127.0.0.1:${PORTS[ours]}/map?k=bench" >"$output" 2>&1 ||
-    { cat "$output" >&2; die "wrk failed against the store"; }
+# run_kv_load PROGRAM get|put SECONDS: sets CPU_US and REQUESTS.
+run_kv_load() {
+  local output protocol=redis
+  [[ $1 != ours ]] || protocol=kv
+  cpu_begin "$1"
+  output=$("${AS_NOBODY[@]}" "$WORK/calls" "$protocol-$2" "127.0.0.1:${PORTS[$1]}" -count "$KV_CLIENTS" -duration "${3}s") ||
+    die "$1 failed a ${2^^}"
   cpu_end
-  ! grep -E 'Socket errors|Non-2xx' "$output" >&2 || die "the store failed requests"
-  read -r REQUESTS RATE < <(awk '$2 == "requests" && $3 == "in" {total = $1} $1 == "Requests/sec:" {rate = $2} END {print total, rate}' "$output")
-}
-
-# run_kv_load_redis METHOD valkey|redis: redis-benchmark takes a request count instead of a duration.
-run_kv_load_redis() {
-  local command=get output=$WORK/redis.out
-  [[ $1 == get ]] || command=set
-  REQUESTS=$((100000 * LOAD_SECONDS))
-  cpu_begin "$2"
-  timeout $((LOAD_SECONDS * 20 + 10)) "${AS_NOBODY[@]}" redis-benchmark -p "${PORTS[$2]}" -c "$KV_CLIENTS" -n "$REQUESTS" -d ${#KV_VALUE} -t "$command" --csv >"$output" 2>&1 ||
-    { cat "$output" >&2; die "redis-benchmark failed against $2"; }
-  cpu_end
-  RATE=$(awk -F '"' -v name="${command^^}" '$2 == name {print $4}' "$output")
-  [[ -n $RATE ]] || { cat "$output" >&2; die "failed to parse redis-benchmark output"; }
+  REQUESTS=${output%% *}
 }
 
 # start_kv_cluster COUNT: starts COUNT stores on separate ports, which authenticate each other with a shared
@@ -88,6 +71,7 @@ start_kv_cluster() {
 # Measures the time from a PUT on one store until every other store returns the value.
 measure_kv_spread() {
   local number round report_addresses=()
+  install -m 755 "${SIDECAR%/*}/workload" "$WORK/workload"
   start_kv_cluster "$KV_SPREAD_STORES"
   for ((number = 1; number <= KV_SPREAD_STORES; number++)); do
     free_port

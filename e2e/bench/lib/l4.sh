@@ -36,14 +36,7 @@ echoes_message() {
 
 # await_tcp PROCESS NAME: waits until L4_CHECK succeeds for NAME.
 await_tcp() {
-  local deadline=$((SECONDS + 10))
-  until "$L4_CHECK" "$2"; do
-    if ((SECONDS >= deadline)) || ! kill -0 "${PID[$1]}" 2>/dev/null; then
-      tail -5 "$WORK/$1.log" >&2
-      die "$1 failed its readiness check"
-    fi
-    sleep 0.05
-  done
+  await "$1" "$L4_CHECK" "$2"
   require_unprivileged "$1"
 }
 
@@ -60,11 +53,11 @@ start_l4() {
         ;;
       haproxy-tcp)
         render_config haproxy-tcp.cfg
-        start "$name" haproxy -db -f "$WORK/haproxy-tcp.cfg"
+        start "$name" "${HAPROXY[@]}" -db -f "$WORK/haproxy-tcp.cfg"
         ;;
       haproxytcp-splice)
         render_config haproxy-tcp-splice.cfg
-        start "$name" haproxy -db -f "$WORK/haproxy-tcp-splice.cfg"
+        start "$name" "${HAPROXY[@]}" -db -f "$WORK/haproxy-tcp-splice.cfg"
         ;;
       nginxstream)
         render_config nginx-stream.conf
@@ -140,15 +133,14 @@ measure_l4_idle() {
     say "$L4_IDLE_CONNECTIONS idle connections, round $round of $rounds"
     for program in ours-tcp haproxy-tcp nginxstream; do
       start_l4 "$program"
-      before=$(rss_mib "$program")
+      before=$(private_mib "$program")
       coproc IDLE { exec "$WORK/streams" idle "127.0.0.1:${PORTS[$program]}" "$L4_IDLE_CONNECTIONS" 2>"$WORK/streams.log"; }
       pid=$IDLE_PID
       reply=
       read -r -t 60 reply <&"${IDLE[0]}" || true
       [[ $reply == there ]] || { tail -5 "$WORK/streams.log" >&2; die "$program did not accept $L4_IDLE_CONNECTIONS connections"; }
       sleep 1
-      # KiB per connection.
-      l4_sample "l4 idle" "$program" "$round" "$(awk -v a="$before" -v b="$(rss_mib "$program")" -v n="$L4_IDLE_CONNECTIONS" 'BEGIN {printf "%.4f\n", (b - a) * 1024 / n}')"
+      l4_sample "l4 idle" "$program" "$round" "$(growth_kib "$before" "$(private_mib "$program")" "$L4_IDLE_CONNECTIONS")"
       echo go >&"${IDLE[1]}"
       wait "$pid" || true
       stop "$program"

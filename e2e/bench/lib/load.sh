@@ -9,6 +9,14 @@ rotate() {
   echo "${@:first+1}" "${@:1:first}"
 }
 
+# Installs the load generator of the mesh and key-value cases.
+install_calls() {
+  local calls
+  [[ ! -f $WORK/calls ]] || return 0
+  calls=$("$REPO/hack/with-tools" "$REPO/hack/tool" calls) || die "the load generator cannot be built (see above)"
+  install -m 755 "$calls" "$WORK/calls"
+}
+
 # run_wrk PROGRAM CONNECTIONS SECONDS [PATH]: sets CPU_US, REQUESTS, RATE (per second), and P50 and P99
 # (microseconds).
 run_wrk() {

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Checks the machine's prerequisites and describes it for the report.
 
-PACKAGES=(haproxy nginx-light:nginx wrk
+PACKAGES=(nginx-light:nginx wrk iproute2:ip nftables:nft procps:sysctl
   postgresql-15:/usr/lib/postgresql/15/bin/initdb redis-server nghttp2-client:h2load curl openssl python3 gcc)
 
 # kube-proxy's rules make the kernel track every connection, on loopback too.
@@ -52,10 +52,23 @@ copy_from_conda() {
 describe_machine() {
   local load
   read -r load _ </proc/loadavg
-  echo "$(date -u '+%Y-%m-%d %H:%M UTC'), $(nproc) CPUs, Linux $(uname -r), load average $load"
-  echo "HAProxy $(haproxy -v | sed -n 's/^HAProxy version \([^ ]*\).*/\1/p'), $("$NGINX" -v 2>&1 | sed 's/.*: //'), Valkey $("$VALKEY" --version | sed 's/.* v=\([^ ]*\).*/\1/'), Envoy $("$ENVOY" --version | sed -n 's|.*version: [^/]*/\([^/]*\)/.*|\1|p'), commit $(git -C "$REPO" rev-parse --short HEAD 2>/dev/null || echo unknown)$(dirty_suffix)"
+  {
+    echo "- **Run:** $(date -u '+%Y-%m-%d %H:%M UTC'), $(nproc) CPUs, Linux $(uname -r), load average $load"
+    describe_programs
+  } | tee "$RESULTS/report.md"
   awk -v load_average="$load" -v processors="$(nproc)" 'BEGIN {exit !(load_average > processors / 4)}' && say "the machine is not idle (load average $load): only trust ratios with a narrow spread"
   CPU_TICKS_AT_START=$(read_cpu_ticks)
+}
+
+describe_programs() {
+  local origin="a prebuilt binary"
+  [[ -n ${BENCH_BIN:-} ]] || origin="commit $(git -C "$REPO" rev-parse --short HEAD 2>/dev/null || echo unknown)$(dirty_suffix)"
+  echo "- **Sidecar:** $origin, with rustls $(grep -aoE -m 1 '/rustls-[0-9.]+' "$SIDECAR" | sed -n '1s/.*-//p')"
+  "${HAPROXY[@]}" -vv | awk '/^HAProxy version/ {version = $3} /^Running on .*SSL.* version/ {sub(/.*: /, ""); print "- **HAProxy:**", version, "with", $1, $2}'
+  "$NGINX" -V 2>&1 | awk -F / '/^nginx version/ {version = $2} sub(/^built.* with OpenSSL /, "") {sub(/ .*/, ""); print "- **nginx:**", version, "with OpenSSL", $0}'
+  "$ENVOY" --version | awk -F / 'sub(/.*version: /, "") {print "- **Envoy:**", $2, "with", $NF}'
+  "$VALKEY" --version | sed 's/.* v=\([^ ]*\).*/- **Valkey:** \1/'
+  redis-server --version | sed 's/.* v=\([^ ]*\).*/- **Redis:** \1/'
 }
 
 dirty_suffix() {
@@ -70,6 +83,6 @@ report_steal_time() {
     split(before, b)
     split(after, a)
     elapsed = a[1] - b[1]
-    printf("CPU steal time during this run: %.1f %%.\n", elapsed ? 100 * (a[2] - b[2]) / elapsed : 0)
+    printf("- **CPU steal time:** %.1f%%\n", elapsed ? 100 * (a[2] - b[2]) / elapsed : 0)
   }'
 }

@@ -27,7 +27,7 @@ measure_many() {
 
 # run_many PROGRAM ROUND backends|listeners COUNT
 run_many() {
-  local begin end deadline=$((SECONDS + 30)) file=$WORK/many-$1.conf port=$MANY_FIRST_PORT command=(haproxy -db -f "$WORK/many-$1.conf")
+  local begin end deadline=$((SECONDS + 30)) file=$WORK/many-$1.conf port=$MANY_FIRST_PORT command=("${HAPROXY[@]}" -db -f "$WORK/many-$1.conf")
   "print_many_config_$1" "$3" "$4" "$port" >"$file"
   if [[ $1 == ours ]]; then
     free_port
@@ -46,7 +46,7 @@ run_many() {
   sleep "$MANY_SECONDS"
   cpu_end
   sample "many $3 $4 checks" "$1" "$2" "$(divide "$CPU_US" "$((MANY_SECONDS * 10000))")"
-  sample "many $3 $4 memory" "$1" "$2" "$(rss_mib "$1")"
+  sample "many $3 $4 memory" "$1" "$2" "$(pss_mib "$1")"
   stop "$1"
 }
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Measures resident memory when idle, with many idle connections, and with many concurrent uploads. The proxy
+# Measures memory when idle, with many idle connections, and with many concurrent uploads. The proxy
 # is restarted before the uploads and for each round.
 
 MEMORY_PROXIES=(ours haproxy nginx envoy)
@@ -8,7 +8,7 @@ MEMORY_CONNECTIONS=1000
 measure_memory() {
   local round program rounds=$((ROUNDS < 3 ? ROUNDS : 3))
   for ((round = 1; round <= rounds; round++)); do
-    say "resident memory, round $round of $rounds"
+    say "memory, round $round of $rounds"
     for program in "${MEMORY_PROXIES[@]}"; do
       start_proxy "$program"
       sleep 2
@@ -21,9 +21,9 @@ measure_memory() {
 
       start_proxy "$program"
       open_connections upload "$program"
-      sample "memory uploads half" "$program" "$round" "$(rss_mib "$program")"
+      sample "memory uploads half" "$program" "$round" "$(pss_mib "$program")"
       finish_connections "$program"
-      sample "memory uploads peak" "$program" "$round" "$(peak_rss_mib "$program")"
+      sample "memory uploads peak" "$program" "$round" "$(peak_pss_mib "$program")"
       stop "$program"
     done
   done

@@ -33,16 +33,28 @@ stop_all() {
   for name in "${!PID[@]}"; do stop "$name"; done
 }
 
-# await_response NAME PORT PATH: waits until a GET returns 200.
-await_response() {
-  local deadline=$((SECONDS + 10))
-  until http_get_ok "$2" "$3"; do
+# stop_together NAMES...: like stop, but lets the processes shut down concurrently.
+stop_together() {
+  local name
+  for name in "$@"; do [[ -z ${PID[$name]:-} ]] || kill -TERM "${PID[$name]}" 2>/dev/null || true; done
+  for name in "$@"; do stop "$name"; done
+}
+
+# await NAME COMMAND...: waits until COMMAND succeeds, which shows that the process NAME is ready.
+await() {
+  local deadline=$((SECONDS + 60))
+  until "${@:2}"; do
     if ((SECONDS >= deadline)) || ! kill -0 "${PID[$1]}" 2>/dev/null; then
       tail -5 "$WORK/$1.log" >&2
-      die "$1 is not responding on port $2"
+      die "$1 did not become ready: ${*:2}"
     fi
     sleep 0.05
   done
+}
+
+# await_response NAME PORT PATH: waits until a GET returns 200.
+await_response() {
+  await "$1" http_get_ok "$2" "$3"
   require_unprivileged "$1"
 }
 
@@ -76,17 +88,16 @@ free_port() {
   die "no free port between 20000 and 32000"
 }
 
-# process_pids NAME: prints the PIDs of the process and its children, such as nginx workers. If NAME
-# is the first proxy of a mesh hop, the second is included.
+# process_pids NAMES...: prints the PIDs of the processes and their children, such as nginx workers.
 process_pids() {
-  local stat line
-  echo "${PID[$1]}"
-  [[ -z ${PID[$1-inbound]:-} ]] || echo "${PID[$1-inbound]}"
+  local name stat line parent pids=()
+  for name in "$@"; do pids+=("${PID[$name]}"); done
+  printf '%s\n' "${pids[@]}"
   for stat in /proc/[0-9]*/stat; do
     { read -r line <"$stat"; } 2>/dev/null || continue
     # The state and the parent PID follow the parenthesized command name.
     read -r _ parent _ <<<"${line##*) }"
-    [[ $parent != "${PID[$1]}" ]] || echo "${line%% *}"
+    [[ " ${pids[*]} " != *" $parent "* ]] || echo "${line%% *}"
   done
 }
 
@@ -109,9 +120,9 @@ cpu_read() {
   done
 }
 
-# cpu_begin NAME: starts a measurement. cpu_end then sets CPU_US to the CPU time used, in microseconds.
+# cpu_begin NAMES...: starts a measurement. cpu_end then sets CPU_US to the CPU time used, in microseconds.
 cpu_begin() {
-  mapfile -t CPU_PIDS < <(process_pids "$1")
+  mapfile -t CPU_PIDS < <(process_pids "$@")
   cpu_read "${CPU_PIDS[@]}"
   CPU_BEFORE=("$CPU_NS" "$CPU_TICKS" "$CPU_THREADS")
 }
@@ -125,24 +136,32 @@ cpu_end() {
   fi
 }
 
-# rss_mib NAME, peak_rss_mib NAME: print the current or peak resident memory, summed over the process and its
-# children.
-rss_mib() { sum_status_mib "$1" VmRSS; }
-peak_rss_mib() { sum_status_mib "$1" VmHWM; }
+# pss_mib NAMES...: prints the proportional set size of the processes and their children. Unlike a sum of resident
+# sizes, it counts a page that they share once.
+pss_mib() { sum_mib smaps_rollup Pss "$@"; }
 
-# sample_memory FIGURE PROGRAM ROUND [NAME]: records the resident memory of NAME (default: PROGRAM), and its private part,
-# which excludes the pages of binaries and libraries.
-sample_memory() {
-  sample "$1" "$2" "$3" "$(rss_mib "${4:-$2}")"
-  sample "$1 private" "$2" "$3" "$(sum_status_mib "${4:-$2}" RssAnon)"
+# private_mib NAMES...: like pss_mib, without the pages of binaries and libraries.
+private_mib() { sum_mib smaps_rollup Pss_Anon "$@"; }
+
+peak_rss_mib() { sum_mib status VmHWM "$1"; }
+
+# The kernel records no peak of the PSS, so this adds the amount by which resident memory has shrunk from its peak.
+peak_pss_mib() {
+  awk -v pss="$(pss_mib "$1")" -v peak="$(peak_rss_mib "$1")" -v now="$(sum_mib status VmRSS "$1")" 'BEGIN {print pss + peak - now}'
 }
 
-sum_status_mib() {
-  local pid field value total=0
-  for pid in $(process_pids "$1"); do
-    while read -r field value _; do
-      [[ $field != "$2:" ]] || total=$((total + value))
-    done <"/proc/$pid/status"
-  done
-  divide "$total" 1024
+# growth_kib BEFORE_MIB AFTER_MIB COUNT: prints the growth per item.
+growth_kib() { awk -v before="$1" -v after="$2" -v count="$3" 'BEGIN {print (after - before) * 1024 / count}'; }
+
+# sample_memory FIGURE PROGRAM ROUND
+sample_memory() {
+  sample "$1" "$2" "$3" "$(pss_mib "$2")"
+  sample "$1 private" "$2" "$3" "$(private_mib "$2")"
+}
+
+# sum_mib PROC_FILE FIELD NAMES...
+sum_mib() {
+  local pid files=()
+  for pid in $(process_pids "${@:3}"); do files+=("/proc/$pid/$1"); done
+  awk -v field="$2:" '$1 == field {total += $2} END {printf "%.6f\n", total / 1024}' "${files[@]}"
 }

@@ -1,92 +1,136 @@
-# Builds the table and the JSON lines from figures.tsv and the samples (key, program, round, value).
+# Builds Markdown tables and JSON lines from figures.tsv and the samples (key, program, round, value).
+# Prints one table per section, writes the JSON lines to the file `json`, and appends a row per target to the file `targets`.
+#
 # A value is the median of its rounds. A ratio is the median of the per-round ratios, because the machine's speed varies
-# between rounds. If a peer's rounds cannot be paired with the sidecar's, the ratio of the medians is used.
+# between rounds. A peer's median stands in for any round that it lacks.
 
-BEGIN { FS = "\t" }
+BEGIN {
+  FS = "\t"
+  peers = split("haproxy=HAProxy,haproxy-splice=HAProxy with splicing,nginx=nginx,nginxcache=nginx,envoy=Envoy," \
+    "valkey=Valkey,redis=Redis,floor=Floor,plain=Without the feature,none=Without a cache,store=Bucket alone," \
+    "baseline=Baseline,tenth=A tenth as many,direct=Direct", peer_order, ",")
+  for (p = 1; p <= peers; p++) { split(peer_order[p], pair, "="); peer_order[p] = pair[1]; title[pair[1]] = pair[2] }
+}
 FNR == NR {
-  if ($0 !~ /^#/ && NF == 8) { key[++figures] = $1; name[$1] = $2; unit[$1] = $3; better[$1] = $4; decimals[$1] = $5; against[$1] = $6; reach[$1] = $7; next_reach[$1] = $8 }
+  if (sub(/^## /, "")) heading[++sections] = $0
+  else if ($0 !~ /^#/ && NF == 8) {
+    key[++figures] = $1; section[$1] = sections; name[$1] = $2; unit[$1] = $3; better[$1] = $4; decimals[$1] = $5
+    against[$1] = $6; reach[$1] = $7; next_reach[$1] = $8
+  }
   next
 }
+!($1 in name) { print "bench: figures.tsv does not list " $1 >"/dev/stderr"; next }
 {
-  if (!(($1, $2) in count)) programs[$1] = programs[$1] $2 "\t"
+  if ($2 != "ours" && !($2 in title)) { peer_order[++peers] = $2; title[$2] = $2 }
+  has_column[section[$1], $2] = 1
   sample[$1, $2, ++count[$1, $2]] = $4
   of_round[$1, $2, $3] = $4
   round[$1, $2, count[$1, $2]] = $3
 }
 END {
   printf "" >json
-  printf "\n%-68s %-4s %-22s  %-30s  %-24s  %s\n", "measurement", "unit", "ours (min..max)", "peer (min..max)", "ours / peer (min..max)", "target"
-  for (figure = 1; figure <= figures; figure++) {
-    k = key[figure]
-    if (!((k, "ours") in count)) continue
-    shown = 0
-    if (against[k] == "value") line(k, "reach")
-    others = split(programs[k], other, "\t") - 1
-    for (i = 1; i <= others; i++) if (other[i] != "ours") line(k, other[i])
-    if (!shown) line_without_peer(k)
+  for (s = 1; s <= sections; s++) if ((s, "ours") in has_column) print_table(s)
+}
+
+function print_table(s,    i, rule) {
+  printf "\n### %s\n\n| Measurement | Sidecar |", heading[s]
+  for (i = 1; i <= peers; i++) if ((s, peer_order[i]) in has_column) { printf " %s |", title[peer_order[i]]; rule = rule "---|" }
+  print "\n|---|---|" rule
+  for (i = 1; i <= figures; i++) if (section[key[i]] == s && (key[i], "ours") in count) print_row(key[i])
+}
+
+function print_row(k,    i, peer, compared) {
+  ours = median_of(k, "ours"); ours_min = low; ours_max = high
+  printf "| %s | %s |", name[k], quantity(k, ours, ours_min, ours_max)
+  if (against[k] == "value") { compare_with_value(k); compared = 1 }
+  for (i = 1; i <= peers; i++) {
+    peer = peer_order[i]
+    if ((k, peer) in count) { printf " %s |", compare_with_peer(k, peer); compared = 1 }
+    else if ((section[k], peer) in has_column) printf " – |"
   }
   print ""
+  if (!compared) write_json(k, "")
 }
 
-function line(k, peer,    n, i, ratios, ours, theirs, ratio, r, note) {
-  ours = median_of(k, "ours"); ours_min = low; ours_max = high
-  if (peer == "reach") {
-    theirs = reach[k]; peer_min = theirs; peer_max = theirs
-    for (i = 1; i <= count[k, "ours"]; i++) ratios[++n] = theirs > 0 ? sample[k, "ours", i] / theirs : 0
-  } else {
-    theirs = median_of(k, peer); peer_min = low; peer_max = high
-    for (i = 1; i <= count[k, "ours"]; i++) {
-      r = round[k, "ours", i]
-      if ((k, peer, r) in of_round && of_round[k, peer, r] > 0) ratios[++n] = sample[k, "ours", i] / of_round[k, peer, r]
-    }
+function compare_with_value(k,    limit, scale, fields) {
+  limit = reach[k] + 0
+  scale = limit > 0 ? 1 / limit : 0
+  fields = peer_fields("reach", limit, limit, limit, ours * scale, ours_min * scale, ours_max * scale)
+  write_json(k, fields assess(k, quantity(k, ours, ours_min, ours_max), reach[k] suffix(k), meets(k, ours, limit), 1))
+}
+
+# Returns the peer's cell. The result is a tie unless the same program is ahead in every round.
+function compare_with_peer(k, peer,    theirs, least, most, rounds, i, r, a, b, n, ratios, ratio, above, below, is_tie, text, fields, limit, target) {
+  theirs = median_of(k, peer); least = low; most = high
+  rounds = count[k, "ours"]
+  for (i = 1; i <= rounds; i++) {
+    r = round[k, "ours", i]
+    a = sample[k, "ours", i] + 0
+    b = (k, peer, r) in of_round ? of_round[k, peer, r] + 0 : theirs
+    above += (a > b)
+    below += (a < b)
+    if (a >= 0 && b > 0) ratios[++n] = a / b
   }
-  if (n == count[k, "ours"]) ratio = median(ratios, n)
-  else { ratio = theirs > 0 ? ours / theirs : 0; low = ratio; high = ratio }
-  ratio_min = low; ratio_max = high
-  note = assessment(k, peer, ratio, ours, theirs)
-  if (shown++) printf "%-68s %-4s %-22s", "", "", ""
-  else printf "%-68s %-4s %-22s", name[k], unit[k], spread(ours, ours_min, ours_max, decimals[k])
-  printf "  %-30s  %-24s  %s\n", peer == "reach" ? "-" : peer " " spread(theirs, peer_min, peer_max, decimals[k]), spread(ratio, ratio_min, ratio_max, 2), note
-  printf "{\"name\":\"%s\",\"unit\":\"%s\",\"ours\":%.4f,\"peer\":\"%s\",\"peer_value\":%.4f,\"ratio\":%.4f,\"better\":\"%s\"", name[k], unit[k], ours, peer, theirs, ratio, better[k] >json
-  printf ",\"ours_min\":%.4f,\"ours_max\":%.4f,\"peer_min\":%.4f,\"peer_max\":%.4f,\"ratio_min\":%.4f,\"ratio_max\":%.4f,\"rounds\":%d", ours_min, ours_max, peer_min, peer_max, ratio_min, ratio_max, count[k, "ours"] >json
-  if (note != "") printf ",\"reach_ratio\":%s,\"reached\":%s", peer == "reach" ? 1 : reach_of(k, peer), is_reached ? "true" : "false" >json
-  print "}" >json
-}
-
-function line_without_peer(k,    ours) {
-  ours = median_of(k, "ours")
-  printf "%-68s %-4s %s\n", name[k], unit[k], spread(ours, low, high, decimals[k])
-  printf "{\"name\":\"%s\",\"unit\":\"%s\",\"ours\":%.4f,\"better\":\"%s\"", name[k], unit[k], ours, better[k] >json
-  printf ",\"ours_min\":%.4f,\"ours_max\":%.4f,\"rounds\":%d}\n", low, high, count[k, "ours"] >json
-}
-
-# Describes the target for this peer, if there is one, and whether it was met.
-function assessment(k, peer, ratio, ours, theirs,    text, limit, sign) {
-  if (peer == "reach") {
-    is_reached = ours <= reach[k] + 0
-    return "<= " reach[k] " " unit[k] ": " (is_reached ? "met" : "NOT met")
+  is_tie = (above < rounds && below < rounds) || number(ours, decimals[k]) == number(theirs, decimals[k])
+  # A count can be zero, and noise can make an added latency negative. Neither leaves a ratio worth printing.
+  if (n == rounds) { ratio = median(ratios, n); text = "ratio " spread(ratio, low, high, 2, "") }
+  else ratio = low = high = theirs > 0 ? ours / theirs : 0
+  if (n == rounds && low < 1.005 && high >= 0.995) is_tie = 1
+  if (is_tie) text = text (text == "" ? "" : ", ") "**tie**"
+  fields = peer_fields(peer, theirs, least, most, ratio, low, high) ",\"tie\":" (is_tie ? "true" : "false")
+  if (index("," against[k] ",", "," peer ",")) {
+    limit = reach_of(k, peer)
+    target = limit " of " title[peer]
+    if (next_reach[k] != "-" && index(against[k] ",", peer ",") == 1) target = target " (stretch: " next_reach[k] ")"
+    fields = fields assess(k, text == "" ? "no ratio" : text, target, theirs > 0 && meets(k, ratio, limit), limit)
   }
-  if (index("," against[k] ",", "," peer ",") == 0) return ""
-  limit = reach_of(k, peer)
-  sign = better[k] == "higher" ? ">=" : "<="
-  is_reached = sign == ">=" ? ratio >= limit + 0 : ratio <= limit + 0
-  # Noise can make an added latency zero or negative, which leaves no ratio.
-  if (theirs <= 0) { is_reached = 0; return sign " " limit ": no ratio" }
-  text = sign " " limit ": " (is_reached ? "met" : "NOT met")
-  if (next_reach[k] != "-" && index(against[k], peer) == 1) text = text ", stretch " next_reach[k] ": " (ratio <= next_reach[k] + 0 ? "met" : "not met")
-  return text
+  write_json(k, fields)
+  return quantity(k, theirs, least, most) (text == "" ? "" : "<br>" text)
+}
+
+function meets(k, value, limit) { return better[k] == "higher" ? value >= limit + 0 : value <= limit + 0 }
+
+# Adds a row to the table of targets, and returns its JSON fields.
+function assess(k, result, target, is_met, limit) {
+  printf("| %s | %s | %s | at %s %s | %s |\n", heading[section[k]], name[k], result, better[k] == "higher" ? "least" : "most", target, is_met ? "yes" : "**no**") >>targets
+  return ",\"reach_ratio\":" limit ",\"reached\":" (is_met ? "true" : "false")
 }
 
 # Each peer may have its own target.
-function reach_of(k, peer,    peers, reaches, n, i) {
-  n = split(against[k], peers, ",")
+function reach_of(k, peer,    names, reaches, n, i) {
+  n = split(against[k], names, ",")
   if (split(reach[k], reaches, ",") < n) return reach[k]
-  for (i = 1; i <= n; i++) if (peers[i] == peer) return reaches[i]
+  for (i = 1; i <= n; i++) if (names[i] == peer) return reaches[i]
 }
 
-function spread(middle, least, most, places) {
-  if (least == most) return sprintf("%." places "f", middle)
-  return sprintf("%." places "f (%." places "f..%." places "f)", middle, least, most)
+function peer_fields(peer, value, least, most, ratio, ratio_min, ratio_max) {
+  return sprintf(",\"peer\":\"%s\",\"peer_value\":%.4f,\"peer_min\":%.4f,\"peer_max\":%.4f", peer, value, least, most) \
+    sprintf(",\"ratio\":%.4f,\"ratio_min\":%.4f,\"ratio_max\":%.4f", ratio, ratio_min, ratio_max)
+}
+
+function write_json(k, fields) {
+  printf "{\"name\":\"%s\",\"unit\":\"%s\",\"better\":\"%s\"", name[k], unit[k], better[k] >json
+  printf ",\"ours\":%.4f,\"ours_min\":%.4f,\"ours_max\":%.4f,\"rounds\":%d%s}\n", ours, ours_min, ours_max, count[k, "ours"], fields >json
+}
+
+function quantity(k, middle, least, most) { return spread(middle, least, most, decimals[k], suffix(k)) }
+
+function suffix(k) {
+  if (unit[k] == "-" || unit[k] == "x") return ""
+  return unit[k] == "us" ? " µs" : unit[k] == "1/s" ? "/s" : unit[k] == "%" ? "%" : " " unit[k]
+}
+
+function spread(middle, least, most, places, unit_text,    text) {
+  text = number(middle, places) unit_text
+  if (number(least, places) == number(most, places)) return text
+  return text " (" number(least, places) (least < 0 ? " to " : "–") number(most, places) ")"
+}
+
+# Formats a number with thousands separators.
+function number(value, places,    text) {
+  text = sprintf("%." places "f", value)
+  while (match(text, /^-?[0-9][0-9][0-9][0-9]+/)) text = substr(text, 1, RLENGTH - 3) "," substr(text, RLENGTH - 2)
+  return text
 }
 
 function median_of(k, program,    values, i) {

@@ -3,12 +3,26 @@
 # templates in peers/.
 
 THREADS=2
+ENVOY_FLAGS=(--concurrency "$THREADS" --disable-hot-restart --log-level error)
+# The ciphers that the sidecar selects. Left alone, OpenSSL would select the slower AES-256.
+TLS13_CIPHER=TLS_AES_128_GCM_SHA256
+TLS12_CIPHER=ECDHE-ECDSA-AES128-GCM-SHA256
 # Each name gets a port. Names that share the prefix before the first dash belong to one process, except that
 # the sidecar runs once per configuration.
 BACKEND_PORTS=(direct direct-2 direct-3 direct-tls direct-tls-2 direct-tls-3 direct-h2 direct-h2-2 direct-h2-3 direct-sink inbound inbound-mutual)
 PROXY_PORTS=(ours ours-tls ours-h2 ours-features ours-routes ours-clients ours-twice ours-mutual haproxy haproxy-splice haproxy-tls haproxy-h2 haproxy-clients nginx nginx-tls nginx-h2 nginx-clients envoy envoy-tls envoy-h2 floor)
 declare -A PORTS=() ADMIN_PORTS=()
 EC_KEY=(-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes)
+
+# tune_peers CASE: sizes the peers' buffers as their users would for that load. Bulk transfers get the sidecar's
+# 128 KiB, and the memory case gets the limit that Envoy recommends for many connections.
+tune_peers() {
+  BUFFER_BYTES=16384 ENVOY_BUFFER_LIMIT=1048576
+  case $1 in
+    http-get | http-put | http-tls | http-h2 | http-clients | l4-bulk-* | mesh-get | mesh-bulk | mesh-distant) BUFFER_BYTES=131072 ;;
+    http-memory) ENVOY_BUFFER_LIMIT=32768 ;;
+  esac
+}
 
 # Allocates ports and starts the backend. One nginx listens on nine ports, which gives each proxy three
 # backends per protocol.
@@ -72,8 +86,8 @@ start_proxy() {
       await_response "$1" "${ADMIN_PORTS[$1]}" /ready
       ;;
     haproxy)
-      prepare_haproxy
-      start haproxy "${HAPROXY_COMMAND[@]}"
+      render_config haproxy.cfg
+      start haproxy "${HAPROXY[@]}" -db -f "$WORK/haproxy.cfg"
       await_response haproxy "${PORTS[haproxy]}" /small
       ;;
     nginx)
@@ -82,7 +96,8 @@ start_proxy() {
       await_response nginx "${PORTS[nginx]}" /small
       ;;
     envoy)
-      start_envoy envoy
+      render_config envoy.yaml
+      start envoy "$WORK/envoy" -c "$WORK/envoy.yaml" "${ENVOY_FLAGS[@]}"
       await_response envoy "${PORTS[envoy]}" /small
       ;;
     floor)
@@ -90,12 +105,6 @@ start_proxy() {
       await_response floor "${PORTS[floor]}" /small
       ;;
   esac
-}
-
-# start_envoy NAME: uses peers/NAME.yaml.
-start_envoy() {
-  render_config "$1.yaml"
-  start "$1" "$WORK/envoy" -c "$WORK/$1.yaml" --concurrency "$THREADS" --disable-hot-restart --log-level error
 }
 
 start_floor() {
@@ -113,11 +122,6 @@ prepare_sidecar() {
   SIDECAR_COMMAND=("$WORK/sidecar" run --config "$WORK/$file" --threads "$THREADS" --admin-address "127.0.0.1:$PORT")
   # The state directory holds the identity certificate.
   [[ $1 != ours-mutual ]] || SIDECAR_COMMAND+=(--state-dir "$WORK/pod")
-}
-
-prepare_haproxy() {
-  render_config haproxy.cfg
-  HAPROXY_COMMAND=(haproxy -db -f "$WORK/haproxy.cfg")
 }
 
 # sidecar_supports NAME: succeeds if `sidecar check` reports no errors or warnings for the configuration.
@@ -144,7 +148,7 @@ start_nginx() {
 process_of() {
   case $1 in
     direct*) echo backend ;;
-    ours* | *-mesh) echo "$1" ;;
+    ours*) echo "$1" ;;
     *) echo "${1%%-*}" ;;
   esac
 }
@@ -154,6 +158,7 @@ process_of() {
 render_config() {
   local name placeholder script
   script="s|@THREADS@|$THREADS|g;s|@MAXCONN@|${MAX_CONNECTIONS:-}|g;s|@WORK@|$WORK|g;s|@KIBIBYTE@|$(printf 'x%.0s' {1..1024})|g;s|@MESSAGE@|$(printf 'x%.0s' {1..100})|g"
+  script+=";s|@BUFFER_BYTES@|$BUFFER_BYTES|g;s|@ENVOY_BUFFER_LIMIT@|$ENVOY_BUFFER_LIMIT|g;s|@TLS13_CIPHER@|$TLS13_CIPHER|g;s|@TLS12_CIPHER@|$TLS12_CIPHER|g"
   for name in "${!PORTS[@]}"; do
     placeholder=${name^^}
     script+=";s|@${placeholder//-/_}@|${PORTS[$name]}|g"

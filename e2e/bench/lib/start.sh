@@ -6,11 +6,11 @@ STARTUP_RUNS=30
 measure_start() {
   local round
   prepare_sidecar ours
-  prepare_haproxy
+  render_config haproxy-start.cfg
   say "startup time, $STARTUP_RUNS runs each"
   for ((round = 1; round <= STARTUP_RUNS; round++)); do
-    time_startup ours "$round" "${ADMIN_PORTS[ours]}" /ready "${SIDECAR_COMMAND[@]}"
-    time_startup haproxy "$round" "${PORTS[haproxy]}" /small "${HAPROXY_COMMAND[@]}"
+    time_startup ours "$round" "${PORTS[ours]}" /small "${SIDECAR_COMMAND[@]}"
+    time_startup haproxy "$round" "${PORTS[haproxy]}" /small "${HAPROXY[@]}" -db -f "$WORK/haproxy-start.cfg"
   done
   measure_sizes
 }
@@ -31,7 +31,7 @@ time_startup() {
 
 measure_sizes() {
   sample "size program" ours 1 "$(file_size_mb "$SIDECAR")"
-  sample "size program" haproxy 1 "$(file_size_mb "$(command -v haproxy)")"
+  sample "size program" haproxy 1 "$(file_size_mb "${HAPROXY[-1]}")"
 }
 
 file_size_mb() { divide "$(stat -Lc %s "$1")" 1000000; }

@@ -2,7 +2,7 @@
 static_resources:
   listeners:
   - name: inbound
-    address: {socket_address: {address: 127.0.0.1, port_value: @ENVOY_INBOUND@}}
+    address: {socket_address: {address: 0.0.0.0, port_value: 28080}}
     filter_chains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -22,31 +22,47 @@ static_resources:
               routes:
               - {match: {prefix: /, grpc: {}}, route: {cluster: grpc, timeout: 0s}}
               - {match: {prefix: /}, route: {cluster: http, timeout: 0s}}
-      transport_socket:
+      transport_socket: &tls
         name: envoy.transport_sockets.tls
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext
           require_client_certificate: true
           common_tls_context:
             alpn_protocols: [h2, http/1.1]
-            tls_params: {tls_minimum_protocol_version: TLSv1_3, tls_maximum_protocol_version: TLSv1_3}
+            tls_params: {tls_minimum_protocol_version: TLSv1_3, tls_maximum_protocol_version: TLSv1_3, ecdh_curves: ["@KEY_EXCHANGE@"]}
             tls_certificates:
             - certificate_chain: {filename: "@WORK@/mesh/identity/tls.crt"}
               private_key: {filename: "@WORK@/mesh/identity/tls.key"}
             validation_context:
               trusted_ca: {filename: "@WORK@/ca.pem"}
               match_typed_subject_alt_names: [{san_type: URI, matcher: {exact: "spiffe://cluster.local/ns/shop/sa/web"}}]
+  - name: tcp
+    address: {socket_address: {address: 0.0.0.0, port_value: 28082}}
+    filter_chains:
+    - filters:
+      - name: envoy.filters.network.tcp_proxy
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+          stat_prefix: tcp
+          cluster: tcp
+      transport_socket: *tls
   clusters:
+  - name: tcp
+    connect_timeout: 5s
+    circuit_breakers: {thresholds: [{max_connections: 4096}]}
+    load_assignment:
+      cluster_name: tcp
+      endpoints: [{lb_endpoints: [{endpoint: {address: {socket_address: {address: 127.0.0.1, port_value: 8082}}}}]}]
   - name: http
     connect_timeout: 5s
     load_assignment:
       cluster_name: http
-      endpoints: [{lb_endpoints: [{endpoint: {address: {socket_address: {address: 127.0.0.1, port_value: @DIRECT@}}}}]}]
+      endpoints: [{lb_endpoints: [{endpoint: {address: {socket_address: {address: 127.0.0.1, port_value: 8080}}}}]}]
   - name: grpc
     connect_timeout: 5s
     load_assignment:
       cluster_name: grpc
-      endpoints: [{lb_endpoints: [{endpoint: {address: {socket_address: {address: 127.0.0.1, port_value: @DIRECT_GRPC@}}}}]}]
+      endpoints: [{lb_endpoints: [{endpoint: {address: {socket_address: {address: 127.0.0.1, port_value: 8081}}}}]}]
     typed_extension_protocol_options:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions

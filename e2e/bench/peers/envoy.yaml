@@ -3,6 +3,7 @@
 static_resources:
   listeners:
   - name: plain
+    per_connection_buffer_limit_bytes: @ENVOY_BUFFER_LIMIT@
     address: {socket_address: {address: 127.0.0.1, port_value: @ENVOY@}}
     tcp_backlog_size: 1024
     filter_chains:
@@ -82,6 +83,7 @@ static_resources:
                   retry_policy: {retry_on: "connect-failure,refused-stream,reset-before-request", num_retries: 2}
   clusters:
   - name: plain
+    per_connection_buffer_limit_bytes: @ENVOY_BUFFER_LIMIT@
     type: STATIC
     lb_policy: LEAST_REQUEST
     connect_timeout: 5s

@@ -1,14 +1,10 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
 	"slices"
 	"time"
 
@@ -18,58 +14,21 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-const (
-	steadyCallers = 8
-	streamCount   = 32
-)
+const streamCount = 32
 
-var (
-	smallMessage = wrapperspb.Bytes(bytes.Repeat([]byte("x"), 100))
-	smallBody    = bytes.Repeat([]byte("x"), 1024)
-)
+var smallMessage = wrapperspb.Bytes(bytes.Repeat([]byte("x"), 100))
 
-func runHTTP(address string, duration time.Duration) error {
-	request := []byte("GET /small HTTP/1.1\r\nHost: " + address + "\r\n\r\n")
-	var callers []caller
-	for range steadyCallers {
-		connection, err := net.Dial("tcp", address)
-		if err != nil {
-			return err
-		}
-		reader := bufio.NewReader(connection)
-		callers = append(callers, func() error {
-			if _, err := connection.Write(request); err != nil {
-				return err
-			}
-			return readResponse(reader)
-		})
-	}
-	return callSteadily(callers, duration)
-}
-
-func readResponse(reader *bufio.Reader) error {
-	response, err := http.ReadResponse(reader, nil)
-	if err != nil {
-		return err
-	}
-	body, err := io.ReadAll(response.Body)
-	if err == nil && (response.StatusCode != http.StatusOK || !bytes.Equal(body, smallBody)) {
-		return fmt.Errorf("unexpected response: %s with %d bytes", response.Status, len(body))
-	}
-	return err
-}
-
-func runUnary(address string, duration time.Duration) error {
-	connection, err := connect(address)
+func runUnary(o options) error {
+	connection, err := connect(o.address)
 	if err != nil {
 		return err
 	}
 	call := func() error { return callEcho(connection) }
-	return callSteadily(slices.Repeat([]caller{call}, steadyCallers), duration)
+	return callSteadily(slices.Repeat([]caller{call}, o.count), o)
 }
 
-func runStreams(address string, duration time.Duration) error {
-	connection, err := connect(address)
+func runStreams(o options) error {
+	connection, err := connect(o.address)
 	if err != nil {
 		return err
 	}
@@ -89,7 +48,7 @@ func runStreams(address string, duration time.Duration) error {
 			return checkEcho(reply)
 		})
 	}
-	callContinuously(callers, duration)
+	callContinuously(callers, o.duration)
 	for _, stream := range streams {
 		if err := errors.Join(stream.CloseSend(), expectEnd(stream)); err != nil {
 			return err
@@ -98,18 +57,18 @@ func runStreams(address string, duration time.Duration) error {
 	return nil
 }
 
-func runDownload(address string, duration time.Duration) error {
-	return timeTransfer(address, "Download", func(stream grpc.ClientStream) (int64, error) {
-		if err := errors.Join(stream.SendMsg(durationpb.New(duration)), stream.CloseSend()); err != nil {
+func runDownload(o options) error {
+	return timeTransfer(o.address, "Download", func(stream grpc.ClientStream) (int64, error) {
+		if err := errors.Join(stream.SendMsg(durationpb.New(o.duration)), stream.CloseSend()); err != nil {
 			return 0, err
 		}
 		return receiveAll(stream.RecvMsg)
 	})
 }
 
-func runUpload(address string, duration time.Duration) error {
-	return timeTransfer(address, "Upload", func(stream grpc.ClientStream) (int64, error) {
-		sent, err := sendFor(duration, stream.SendMsg)
+func runUpload(o options) error {
+	return timeTransfer(o.address, "Upload", func(stream grpc.ClientStream) (int64, error) {
+		sent, err := sendFor(o.duration, stream.SendMsg)
 		received := new(wrapperspb.Int64Value)
 		if err := errors.Join(err, stream.CloseSend(), stream.RecvMsg(received)); err != nil {
 			return 0, err

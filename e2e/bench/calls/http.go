@@ -1,0 +1,126 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const largeSize = 64 << 20
+
+var smallBody = bytes.Repeat([]byte("x"), 1024)
+
+func serveHTTP(listener net.Listener) error {
+	burst := barrier{released: make(chan struct{})}
+	http.HandleFunc("/small", func(w http.ResponseWriter, _ *http.Request) { w.Write(smallBody) })
+	http.HandleFunc("/burst/{size}", func(w http.ResponseWriter, r *http.Request) {
+		size, _ := strconv.Atoi(r.PathValue("size"))
+		select {
+		case <-burst.arrive(size):
+			w.Write(smallBody)
+		case <-r.Context().Done():
+		}
+	})
+	http.HandleFunc("/large", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", strconv.Itoa(largeSize))
+		for range largeSize / len(bulkBuffer) {
+			w.Write(bulkBuffer)
+		}
+	})
+	return http.Serve(listener, nil)
+}
+
+// A barrier makes all requests of a burst concurrent, however slow the machine is.
+type barrier struct {
+	mutex    sync.Mutex
+	waiting  int
+	released chan struct{}
+}
+
+func (b *barrier) arrive(size int) <-chan struct{} {
+	b.mutex.Lock()
+	defer b.mutex.Unlock()
+	released := b.released
+	if b.waiting++; b.waiting >= size {
+		close(released)
+		b.waiting, b.released = 0, make(chan struct{})
+	}
+	return released
+}
+
+func runHTTP(o options) error {
+	return callSteadily(onOpenConnections(o, getSmall("/small")), o)
+}
+
+func runReconnect(o options) error {
+	return callSteadily(onNewConnections(o, getSmall("/small")), o)
+}
+
+func runBurst(o options) error {
+	var started atomic.Int64
+	start := time.Now()
+	measure(onNewConnections(o, getSmall(fmt.Sprint("/burst/", o.count))), func() (time.Time, bool) {
+		return start, started.Add(1) <= int64(o.count)
+	})
+	return nil
+}
+
+func runLargeGets(o options) error {
+	connection, err := net.Dial("tcp", o.address)
+	if err != nil {
+		return err
+	}
+	reader := bufio.NewReader(connection)
+	if err := getSmall("/small")(connection, reader); err != nil {
+		return err
+	}
+	start := time.Now()
+	for range o.count {
+		body, err := get(connection, reader, "/large")
+		if err != nil {
+			return err
+		}
+		if size, err := discard(body); err != io.EOF || size != largeSize {
+			return fmt.Errorf("received %d of %d bytes: %w", size, largeSize, err)
+		}
+	}
+	fmt.Println(o.count*largeSize, time.Since(start).Microseconds())
+	return nil
+}
+
+func getSmall(path string) exchange {
+	return func(connection net.Conn, reader *bufio.Reader) error {
+		body, err := get(connection, reader, path)
+		if err != nil {
+			return err
+		}
+		content, err := io.ReadAll(body)
+		if err == nil && !slices.Equal(content, smallBody) {
+			return fmt.Errorf("unexpected body of %d bytes", len(content))
+		}
+		return err
+	}
+}
+
+func get(connection net.Conn, reader *bufio.Reader, path string) (io.Reader, error) {
+	if _, err := io.WriteString(connection, "GET "+path+" HTTP/1.1\r\nHost: app\r\n\r\n"); err != nil {
+		return nil, err
+	}
+	response, err := http.ReadResponse(reader, nil)
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode != http.StatusOK {
+		reason, _ := io.ReadAll(io.LimitReader(response.Body, 200))
+		return nil, fmt.Errorf("unexpected response: %s: %s", response.Status, reason)
+	}
+	return response.Body, nil
+}
