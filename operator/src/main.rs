@@ -8,11 +8,13 @@ use std::{
 };
 
 use clap::Parser;
+use crds::units::redact_url;
 use operator::{
     command::{self, Cli, Command, PLUGIN_COMPLETER_NAME, PLUGIN_NAME, PluginCli, PluginCommand},
     errors::format_error,
     telemetry,
 };
+use terminal_output::{data_stdout, stderr, stdout};
 use tokio::runtime::{Builder, Runtime};
 
 #[cfg(target_os = "linux")]
@@ -30,13 +32,15 @@ fn main() -> ExitCode {
         Some(PLUGIN_COMPLETER_NAME) => run_completer(1),
         Some(PLUGIN_NAME) if is_completion_request => run_completer(2),
         Some(PLUGIN_NAME) => run_plugin(PluginCli::from_env()),
-        _ => run_command(Cli::parse().command).map(|()| ExitCode::SUCCESS),
+        _ => run_command(Cli::try_parse().unwrap_or_else(|error| command::exit_with_usage(&error)).command)
+            .map(|()| ExitCode::SUCCESS),
     };
     outcome.unwrap_or_else(|error| {
         if is_stdout_closed(&error) {
             return ExitCode::SUCCESS;
         }
-        print_error(&error);
+        // If stderr is closed, there is nowhere left to report the error.
+        let _ = print_error(&error);
         ExitCode::FAILURE
     })
 }
@@ -45,13 +49,13 @@ fn main() -> ExitCode {
 fn run_completer(first: usize) -> anyhow::Result<ExitCode> {
     let words: Vec<String> =
         env::args_os().skip(first).map(|word| word.to_string_lossy().into_owned()).collect();
-    build_runtime()?.block_on(command::complete(&words, io::stdout().lock()))?;
+    build_runtime()?.block_on(command::complete(&words, stdout()))?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn run_plugin(PluginCli { command, connection }: PluginCli) -> anyhow::Result<ExitCode> {
-    let out = io::stdout();
-    let notes = io::stderr();
+    let out = stdout();
+    let notes = stderr();
     match command {
         PluginCommand::Explain(args) => {
             build_runtime()?.block_on(command::explain_object(&args, &connection, out))?
@@ -74,8 +78,8 @@ fn run_plugin(PluginCli { command, connection }: PluginCli) -> anyhow::Result<Ex
             let passed = build_runtime()?.block_on(command::check(&args, &connection, out))?;
             return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
-        PluginCommand::Inject(args) => command::inject(&args, out, notes)?,
-        PluginCommand::Uninject(args) => command::uninject(&args, out)?,
+        PluginCommand::Inject(args) => command::inject(&args, data_stdout(), notes)?,
+        PluginCommand::Uninject(args) => command::uninject(&args, data_stdout())?,
         PluginCommand::Completion { shell } => command::print_plugin_completion_script(shell, out)?,
     }
     Ok(ExitCode::SUCCESS)
@@ -87,17 +91,17 @@ fn run_command(command: Command) -> anyhow::Result<()> {
             telemetry::init(args.log_level, args.log_format)?;
             Ok(build_runtime()?.block_on(operator::run::run(*args))?)
         }
-        Command::Inject(args) => Ok(command::inject(&args, io::stdout().lock(), io::stderr().lock())?),
-        Command::Uninject(args) => Ok(command::uninject(&args, io::stdout().lock())?),
-        Command::Explain { args, output } => Ok(command::explain(&args, output, io::stdout().lock())?),
+        Command::Inject(args) => Ok(command::inject(&args, data_stdout(), stderr())?),
+        Command::Uninject(args) => Ok(command::uninject(&args, data_stdout())?),
+        Command::Explain { args, output } => Ok(command::explain(&args, output, stdout())?),
         Command::Status { args, connection } => {
-            Ok(build_runtime()?.block_on(command::status(&args, &connection, io::stdout().lock()))?)
+            Ok(build_runtime()?.block_on(command::status(&args, &connection, stdout()))?)
         }
         Command::Probe { url } => {
             let body = build_runtime()?.block_on(command::probe(&url))?;
-            Ok(writeln!(io::stdout().lock(), "{url} returned 200: {}", body.trim())?)
+            Ok(writeln!(stdout(), "{} returned 200: {}", redact_url(&url.to_string()), body.trim())?)
         }
-        Command::Completions { shell } => Ok(command::print_completion_script(shell, io::stdout().lock())?),
+        Command::Completions { shell } => Ok(command::print_completion_script(shell, stdout())?),
     }
 }
 
@@ -115,17 +119,17 @@ fn is_stdout_closed(error: &anyhow::Error) -> bool {
 }
 
 /// Prints the error and its causes, one per line. Skips causes that an earlier message already includes.
-#[expect(clippy::print_stderr, reason = "the command line reports to its user")]
-fn print_error(error: &anyhow::Error) {
+fn print_error(error: &anyhow::Error) -> io::Result<()> {
     let mut causes = error.chain().map(format_error);
     let mut printed = causes.next().unwrap_or_default();
-    eprintln!("error: {printed}");
+    writeln!(stderr(), "error: {printed}")?;
     for cause in causes {
         if !printed.contains(&cause) {
-            eprintln!("  because {cause}");
+            writeln!(stderr(), "  because {cause}")?;
             printed.push_str(&cause);
         }
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub use log_level::{LogLevelError, set_log_level};
 pub use manifests::documents::DocumentError;
 pub use manifests::policies::{LocatedFieldError, PolicyError};
 pub use offline::{OfflineError, explain, inject, uninject};
-pub use output::{OutputArgs, OutputFormat};
+pub use output::{OutputArgs, OutputFormat, exit_with_usage};
 pub use plugin::{
     CheckArgs, CompletionShell, ExplainArgs, LogArgs, PLUGIN_COMPLETER_NAME, PLUGIN_NAME, PluginCli,
     PluginCommand, TargetArgs, TopArgs,

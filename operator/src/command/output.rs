@@ -5,7 +5,8 @@ use std::{
     io::{self, Write},
 };
 
-use clap::{Args, ValueEnum};
+use clap::{Args, ValueEnum, error::ContextValue};
+use crds::units::redact_url;
 use serde::Serialize;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
@@ -34,9 +35,34 @@ impl OutputArgs {
         match self.format {
             OutputFormat::Text => result.write_text(&mut out),
             OutputFormat::Json => writeln!(out, "{}", serde_json::to_string_pretty(result)?),
-            OutputFormat::Yaml => write!(out, "{}", serde_yaml::to_string(result).map_err(io::Error::other)?),
+            OutputFormat::Yaml => write!(out, "{}", to_yaml(result)?),
         }
     }
+}
+
+/// Serializes a YAML document that keeps its values when it is escaped. YAML allows escapes only in double
+/// quotes, so a document that needs them is written in its JSON subset.
+pub(super) fn to_yaml(value: &impl Serialize) -> io::Result<String> {
+    let text = serde_yaml::to_string(value).map_err(io::Error::other)?;
+    Ok(if terminal_output::needs_escaping(&text) {
+        serde_json::to_string_pretty(value)? + "\n"
+    } else {
+        text
+    })
+}
+
+/// Prints the requested help or a usage error, which can quote any argument, and exits.
+pub fn exit_with_usage(error: &clap::Error) -> ! {
+    if !error.use_stderr() {
+        error.exit();
+    }
+    let text = error.context().fold(error.to_string(), |text, (_, value)| match value {
+        ContextValue::String(value) if value.contains("://") => text.replace(value, &redact_url(value)),
+        _ => text,
+    });
+    // If stderr is closed, there is nowhere left to report the error.
+    let _ = terminal_output::stderr().write_all(text.as_bytes());
+    std::process::exit(error.exit_code())
 }
 
 /// Lists the first few distinct names in order, and counts the others. Returns `None` if there are none.
@@ -48,5 +74,13 @@ pub(super) fn format_names(names: impl IntoIterator<Item = impl Into<String>>) -
         0 => None,
         1..=MAX_NAMES => Some(listed),
         count => Some(format!("{listed} and {} more", count - MAX_NAMES)),
+    }
+}
+
+pub(super) fn format_latency(seconds: f64) -> String {
+    match seconds {
+        ..0.009_95 => format!("{:.1}ms", seconds * 1e3),
+        ..0.999_5 => format!("{:.0}ms", seconds * 1e3),
+        _ => format!("{seconds:.1}s"),
     }
 }

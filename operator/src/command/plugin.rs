@@ -8,7 +8,9 @@ use top_view::DisplayArgs;
 
 use super::{
     EdgesArgs, LogLevel, ManifestArgs, OfflineArgs, StatArgs, StatusArgs, TapArgs,
-    cluster::connection::ConnectionArgs, help::WithExamples, output::OutputArgs,
+    cluster::connection::ConnectionArgs,
+    help::WithExamples,
+    output::{OutputArgs, exit_with_usage},
 };
 
 /// Executable name under which the program acts as a kubectl plugin.
@@ -47,8 +49,10 @@ pub struct PluginCli {
 impl PluginCli {
     /// Parses the arguments of the process, and exits on an error or after printing help.
     pub fn from_env() -> Self {
-        Self::from_arg_matches(&Self::command_with_short_help().get_matches())
-            .unwrap_or_else(|error| error.exit())
+        Self::command_with_short_help()
+            .try_get_matches()
+            .and_then(|matches| Self::from_arg_matches(&matches))
+            .unwrap_or_else(|error| exit_with_usage(&error))
     }
 
     /// Returns the command with the less common connection flags hidden from the help of its subcommands.
@@ -91,10 +95,12 @@ pub enum PluginCommand {
         ("Print a single report as JSON", "kubectl sidecar top web-0 --once -o json"),
     ])]
     Top(TopArgs),
-    /// Show the success rate, request rate and latency of each Service in the mesh, over the last minute
+    /// Show the success rate, request rate and latency of the mesh's Services, workloads or paths
     #[command(examples = &[
         ("Show the Services of a namespace", "kubectl sidecar stat -n shop"),
         ("Show the Services that a Deployment serves or calls", "kubectl sidecar stat deploy/web"),
+        ("Measure each Deployment for the next ten seconds", "kubectl sidecar stat deploy --window 10s"),
+        ("Find the paths that are slow or failing", "kubectl sidecar stat deploy/web --by path"),
     ])]
     Stat(StatArgs),
     /// Show who calls whom in the mesh, whether with mutual TLS, and which calls would fail in Strict mode

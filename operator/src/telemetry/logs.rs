@@ -1,5 +1,6 @@
 //! Structured logging to stderr.
 
+use terminal_output::EscapedFields;
 use tracing_subscriber::{
     filter::LevelFilter, filter::Targets, layer::SubscriberExt, util::SubscriberInitExt,
 };
@@ -18,12 +19,15 @@ const NOISY_TARGETS: [&str; 2] = ["kube_client::client", "kube_runtime::watcher"
 /// Initializes logging for the process.
 pub fn init(level: LogLevel, format: LogFormat) -> Result<(), LogInitError> {
     let registry = tracing_subscriber::registry().with(filter(level));
-    let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let layer = tracing_subscriber::fmt::layer();
     match format {
         LogFormat::Json => {
-            registry.with(layer.json().flatten_event(true).with_current_span(false)).try_init()?
+            let layer = layer.json().flatten_event(true).with_current_span(false);
+            registry.with(layer.with_writer(terminal_output::stderr)).try_init()?
         }
-        LogFormat::Text => registry.with(layer).try_init()?,
+        LogFormat::Text => {
+            registry.with(layer.fmt_fields(EscapedFields).with_writer(std::io::stderr)).try_init()?
+        }
     }
     Ok(())
 }

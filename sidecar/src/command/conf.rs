@@ -11,6 +11,7 @@ use std::{
 use clap::{Args, Subcommand};
 use rustix::{fs::Mode, process::umask};
 use sidecar_base::disk::{self, FileAccess, FileStamp};
+use terminal_output::escape_line;
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::sleep,
@@ -65,7 +66,7 @@ enum ConfAction {
         #[command(flatten)]
         store_address: StoreAddressArgs,
     },
-    /// List the keys with a given prefix, one per line
+    /// List the keys with a given prefix, one per line and with control characters escaped
     List {
         /// Key prefix, such as /services/ [default: all keys]
         #[arg(default_value = "", hide_default_value = true)]
@@ -142,9 +143,16 @@ impl ConfError {
 }
 
 impl ConfArgs {
-    pub(super) fn execute(self) -> Result<(), ConfError> {
+    pub(super) fn execute(mut self) -> Result<(), ConfError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(ConfError::RuntimeStart)?.block_on(async {
+            if let ConfAction::Get { key, store_address, .. }
+            | ConfAction::Ttl { key, store_address }
+            | ConfAction::Delete { key, store_address } = &mut self.action
+                && let Some(original) = find_escaped_key(store_address, key).await
+            {
+                *key = original;
+            }
             match self.action {
                 ConfAction::Put { input, key, ttl, store_address } => {
                     let value = read_input(&input)?;
@@ -197,12 +205,31 @@ async fn list(store: &StoreClient, prefix: &str) -> Result<(), ConfError> {
     let mut after = None;
     loop {
         let page = store.list_keys(prefix, after.as_deref()).await?;
-        let lines: String = page.keys.iter().flat_map(|entry| [&entry.key, "\n"]).collect();
+        let lines: String =
+            page.keys.iter().flat_map(|entry| [escape_line(&entry.key), "\n".into()]).collect();
         write_output(Path::new(STDIO_PATH), lines.as_bytes())?;
         after = page.next;
         if after.is_none() {
             return Ok(());
         }
+    }
+}
+
+/// Returns the key that `list` prints as `name`, unless a key has exactly that name. The request that follows
+/// reports any error of the store.
+async fn find_escaped_key(store: &StoreAddressArgs, name: &str) -> Option<String> {
+    let (prefix, _) = name.split_once('\\')?;
+    let store = StoreClient::new(store.address.clone());
+    if store.find_key(name).await.ok()?.is_some() {
+        return None;
+    }
+    let mut after = None;
+    loop {
+        let page = store.list_keys(prefix, after.as_deref()).await.ok()?;
+        if let Some(entry) = page.keys.into_iter().find(|entry| escape_line(&entry.key) == name) {
+            return Some(entry.key);
+        }
+        after = Some(page.next?);
     }
 }
 
@@ -232,7 +259,7 @@ async fn sync_file_with_key(store: &StoreClient, key: &str, output: &Path) -> Co
         };
         if reported.as_ref() != Some(&problem) {
             // If stderr is closed, there is nowhere left to report the error.
-            let _ = writeln!(io::stderr(), "conf: {problem}; waiting");
+            let _ = writeln!(terminal_output::stderr(), "conf: {problem}; waiting");
             reported = Some(problem);
         }
         sleep(RETRY_DELAY).await;
@@ -255,7 +282,7 @@ fn read_input(input: &Path) -> Result<Vec<u8>, ConfError> {
 
 fn write_output(output: &Path, value: &[u8]) -> Result<(), ConfError> {
     let result = if output == Path::new(STDIO_PATH) {
-        let mut out = io::stdout().lock();
+        let mut out = terminal_output::data_stdout();
         out.write_all(value).and_then(|()| out.flush())
     } else {
         replace_file(output, value)

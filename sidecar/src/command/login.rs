@@ -1,6 +1,6 @@
 //! Runs `sidecar login`. All argument errors are reported before any listener is opened.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use sidecar_auth::oauth2_proxy::{LoginArgs, LoginSetup, collect_warnings};
 use sidecar_core::telemetry::log;
@@ -19,7 +19,7 @@ pub(super) fn execute(arguments: LoginArgs) -> anyhow::Result<()> {
         tracing::warn!("{warning}");
     }
     if arguments.config_test {
-        return Ok(writeln!(io::stdout(), "configuration is valid")?);
+        return Ok(writeln!(terminal_output::stdout(), "configuration is valid")?);
     }
     Ok(runtime::run(inline_config::runtime_options(document, setup.admin_address, arguments.threads))?)
 }

@@ -35,6 +35,7 @@ use clap_complete::Shell;
 use sidecar_auth::oauth2_proxy;
 use sidecar_core::{flags::duration, telemetry::log};
 use sidecar_net::wildcard_address;
+use terminal_output::{stderr, stdout};
 
 use self::help::HelpLayout;
 use crate::{redirect, runtime};
@@ -228,7 +229,7 @@ impl Cli {
                 return ExitCode::SUCCESS;
             }
             // If stderr is closed, there is nowhere left to report the error.
-            let _ = writeln!(io::stderr(), "{}: {}", self.program, format_error_chain(&error));
+            let _ = writeln!(stderr(), "{}: {}", self.program, format_error_chain(&error));
             error.downcast_ref().map_or(ExitCode::FAILURE, conf::ConfError::exit_code)
         })
     }
@@ -326,7 +327,7 @@ impl SidecarCommand {
             SidecarSubcommand::Cache(cache) => cache.execute(),
             SidecarSubcommand::Conf(conf) => conf.execute().map(|()| ExitCode::SUCCESS).map_err(Into::into),
             SidecarSubcommand::Check { config, online, admin_address } => {
-                check::check(&config, admin_address, online, &mut io::stdout(), &mut io::stderr())
+                check::check(&config, admin_address, online, &mut stdout(), &mut stderr())
                     .context("failed to print the result")
             }
             SidecarSubcommand::Top(top) => top.execute().map(|()| ExitCode::SUCCESS).map_err(Into::into),
@@ -349,7 +350,7 @@ impl SidecarCommand {
             SidecarSubcommand::Completions { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Self::command(), SIDECAR_PROGRAM_NAME, &mut script);
-                io::stdout().write_all(&script).context("failed to print the completions")?;
+                stdout().write_all(&script).context("failed to print the completions")?;
                 Ok(ExitCode::SUCCESS)
             }
         }

@@ -1,6 +1,6 @@
 //! Formats command-line usage errors as a single line.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use crds::units::redact_url;
@@ -20,7 +20,7 @@ pub(super) fn print_help_or_error(error: &clap::Error, program: &str, command: &
     } else {
         let line = to_single_line(&redacted_message(error));
         let _ = writeln!(
-            io::stderr(),
+            terminal_output::stderr(),
             "{program}: {line}{}; see {command} --help",
             config_flag_hint(error, command)
         );
@@ -34,6 +34,7 @@ fn config_flag_hint(error: &clap::Error, command: &str) -> String {
         Some(ContextValue::String(file))
             if error.kind() == ErrorKind::UnknownArgument
                 && !file.starts_with('-')
+                && !file.contains("://")
                 && (command.ends_with(" run") || command.ends_with(" check")) =>
         {
             format!(" (did you mean {command} --config {file}?)")
@@ -45,10 +46,10 @@ fn config_flag_hint(error: &clap::Error, command: &str) -> String {
 /// Returns clap's error message, with any secrets in a URL redacted.
 fn redacted_message(error: &clap::Error) -> String {
     let text = error.to_string();
-    match error.get(ContextKind::InvalidValue) {
-        Some(ContextValue::String(value)) if value.contains("://") => text.replace(value, &redact_url(value)),
+    error.context().fold(text, |text, (_, value)| match value {
+        ContextValue::String(value) if value.contains("://") => text.replace(value, &redact_url(value)),
         _ => text,
-    }
+    })
 }
 
 /// Condenses clap's error message to one line with the cause and tips, omitting the usage.

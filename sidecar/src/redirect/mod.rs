@@ -110,7 +110,7 @@ impl RedirectArgs {
             return wait::wait_for_rules(Duration::from_secs(self.timeout));
         }
         for feature in self.install()? {
-            let _ = writeln!(io::stderr(), "warning: {}", feature.warning());
+            let _ = writeln!(terminal_output::stderr(), "warning: {}", feature.warning());
         }
         Ok(())
     }

@@ -28,6 +28,7 @@ mod service;
 mod shutdown;
 mod sidekick_flags;
 mod tap;
+mod terminal_output;
 mod top;
 mod udp;
 mod wildcard;

@@ -7,10 +7,10 @@ type Labels<'a> = Vec<(&'a str, Cow<'a, str>)>;
 
 /// One sample: a metric name, its labels and a value.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Sample<'a> {
-    pub(super) name: &'a str,
+pub struct Sample<'a> {
+    pub name: &'a str,
     labels: Labels<'a>,
-    pub(super) value: f64,
+    pub value: f64,
 }
 
 /// An error from parsing OpenMetrics text.
@@ -23,7 +23,7 @@ pub enum ExpositionError {
 }
 
 impl<'a> Sample<'a> {
-    pub(super) fn label(&self, name: &str) -> Option<&str> {
+    pub fn label(&self, name: &str) -> Option<&str> {
         self.labels.iter().find(|(label, _)| *label == name).map(|(_, value)| value.as_ref())
     }
 }
@@ -35,10 +35,7 @@ pub(crate) fn parse_samples(text: &str) -> Result<Vec<Sample<'_>>, ExpositionErr
 }
 
 /// Passes each sample to `visit` in document order, without holding all of them in memory.
-pub(crate) fn for_each_sample<'a>(
-    text: &'a str,
-    mut visit: impl FnMut(Sample<'a>),
-) -> Result<(), ExpositionError> {
+pub fn for_each_sample<'a>(text: &'a str, mut visit: impl FnMut(Sample<'a>)) -> Result<(), ExpositionError> {
     for (line, number) in text.lines().zip(1..) {
         if line == "# EOF" {
             return Ok(());

@@ -27,10 +27,11 @@ mod tests;
 
 use std::{env, error::Error, io, io::IsTerminal, time::Duration};
 
-pub use exposition::ExpositionError;
+pub use exposition::{ExpositionError, Sample, for_each_sample};
 pub use live::run_top;
 pub use page::Dashboard;
 pub use report::{ListenerReport, Report, SiteState};
+pub use text::{display_width, truncate_middle};
 
 /// Fetches a sidecar's `/metrics` output. Implementations enforce their own timeout and size limit.
 pub trait MetricsSource: Send + Sync + 'static {

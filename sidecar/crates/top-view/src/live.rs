@@ -117,7 +117,7 @@ async fn run_line_output(
             }
             (Some(error), _) if !error_reported => {
                 error_reported = true;
-                writeln!(io::stderr(), "{}", format_retry_notice(options, error))
+                writeln!(terminal_output::stderr(), "{}", format_retry_notice(options, error))
             }
             _ => Ok(()),
         };
@@ -129,15 +129,17 @@ async fn run_line_output(
 }
 
 fn print_report(report: &Report, options: &TopOptions) -> io::Result<()> {
-    let mut out = io::stdout().lock();
     match options.format {
-        Format::Json => {
-            serde_json::to_writer(&mut out, report)?;
-            writeln!(out)?;
+        Format::Json => writeln!(terminal_output::stdout(), "{}", serde_json::to_string(report)?),
+        Format::Yaml => {
+            let document = serde_yaml::to_string(report).map_err(io::Error::other)?;
+            write!(terminal_output::data_stdout(), "---\n{document}")
         }
-        Format::Yaml => write!(out, "---\n{}", serde_yaml::to_string(report).map_err(io::Error::other)?)?,
         Format::Text => {
-            let size = ScreenSize::UNLIMITED;
+            // `write_line` escapes the text between its colors.
+            let mut out = io::stdout().lock();
+            let columns = terminal_output::stdout_width().unwrap_or(usize::MAX);
+            let size = ScreenSize { columns, ..ScreenSize::UNLIMITED };
             let title = render_title(report, &options.target, size.columns);
             for line in [title].iter().chain(&render_table(report, size, 0).lines) {
                 screen::write_line(&mut out, line, options.color)?;
@@ -146,9 +148,9 @@ fn print_report(report: &Report, options: &TopOptions) -> io::Result<()> {
             if !options.once {
                 writeln!(out)?;
             }
+            out.flush()
         }
     }
-    out.flush()
 }
 
 fn format_retry_notice(options: &TopOptions, error: &ScrapeError) -> String {

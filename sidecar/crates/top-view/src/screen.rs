@@ -104,7 +104,7 @@ pub(super) fn write_line(out: &mut impl Write, line: &StyledLine, color: bool) -
         if let Some(foreground) = foreground {
             queue!(out, SetForegroundColor(foreground))?;
         }
-        queue!(out, Print(text))?;
+        queue!(out, Print(terminal_output::escape_line(text)))?;
         if attribute.is_some() || foreground.is_some() {
             queue!(out, SetAttribute(Attribute::Reset), ResetColor)?;
         }

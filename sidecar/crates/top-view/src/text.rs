@@ -63,13 +63,13 @@ pub(super) fn format_duration(seconds: Option<f64>) -> String {
     }
 }
 
-/// Replaces control characters in an untrusted name, to prevent terminal escape injection.
+/// Escapes an untrusted name before the layout, which depends on its final width.
 pub(super) fn sanitize(name: &str) -> String {
-    name.chars().map(|character| if character.is_control() { '?' } else { character }).collect()
+    terminal_output::escape_line(name).into_owned()
 }
 
 /// Returns the width of `text` in terminal cells.
-pub(super) fn display_width(text: &str) -> usize {
+pub fn display_width(text: &str) -> usize {
     text.width()
 }
 
@@ -95,9 +95,9 @@ pub(super) fn truncate(text: &str, max_width: usize) -> String {
     truncated
 }
 
-/// Like [`truncate`], but keeps the end of `text`, where the pods of a workload and the addresses of a subnet
+/// Like `truncate`, but keeps the end of `text`, where the pods of a workload and the addresses of a subnet
 /// differ.
-pub(super) fn truncate_middle(text: &str, max_width: usize) -> String {
+pub fn truncate_middle(text: &str, max_width: usize) -> String {
     if display_width(text) <= max_width {
         return text.to_owned();
     }
@@ -160,8 +160,8 @@ mod tests {
     }
 
     #[test]
-    fn sanitize_replaces_control_characters() {
-        assert_eq!(sanitize("a\u{1b}[2Jb\r\n\u{9b}c"), "a?[2Jb???c");
+    fn sanitize_escapes_control_characters() {
+        assert_eq!(sanitize("a\u{1b}[2Jb\r\n\u{9b}c"), r"a\u001b[2Jb\r\n\u009bc");
     }
 
     #[test]

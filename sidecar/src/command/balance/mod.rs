@@ -49,7 +49,8 @@ pub(super) fn execute(arguments: BalanceArgs) -> anyhow::Result<()> {
     )?;
     if arguments.pprof.is_some() {
         // Failing to print this warning is harmless.
-        let _ = writeln!(io::stderr(), "--pprof has no effect: there is no Go program to profile");
+        let _ =
+            writeln!(terminal_output::stderr(), "--pprof has no effect: there is no Go program to profile");
     }
     let show_table =
         io::stdout().is_terminal() && !arguments.log && !arguments.quiet && arguments.trace_mode().is_none();

@@ -1,9 +1,6 @@
 //! `sidecar kv status`: fetches `/status` from a store and prints it as a table or as raw JSON.
 
-use std::{
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{io::Write, process::ExitCode};
 
 use anyhow::Context;
 use clap::Args;
@@ -31,7 +28,7 @@ impl KvStatusArgs {
         } else {
             store.parse::<kv::KvStatus>(&json)?.to_string().into_bytes()
         };
-        io::stdout().write_all(&text).context("failed to print the status")?;
+        terminal_output::stdout().write_all(&text).context("failed to print the status")?;
         Ok(ExitCode::SUCCESS)
     }
 }

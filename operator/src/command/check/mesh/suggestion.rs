@@ -19,7 +19,11 @@ use serde_json::{Value, json};
 
 use super::pods::{CheckedPod, Labels, Manifests, describe_bypasses, list_pods};
 use crate::{
-    command::{cluster::error::ClusterError, manifests::policies::LoadedPolicyFiles, output::Printable},
+    command::{
+        cluster::error::ClusterError,
+        manifests::policies::LoadedPolicyFiles,
+        output::{Printable, to_yaml},
+    },
     index::KubePolicySource,
     inject::select::{is_mesh_only, selector_matches},
     webhook::{PolicyList, PolicySource},
@@ -64,7 +68,7 @@ impl Printable for NetworkPolicySuggestion {
         }
         INTRODUCTION.iter().try_for_each(|line| writeln!(out, "# {line}"))?;
         for item in &self.items {
-            write!(out, "---\n{}", serde_yaml::to_string(item).map_err(io::Error::other)?)?;
+            write!(out, "---\n{}", to_yaml(item)?)?;
         }
         Ok(())
     }

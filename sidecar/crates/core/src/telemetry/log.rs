@@ -5,6 +5,7 @@ use std::{
     sync::OnceLock,
 };
 
+use terminal_output::EscapedFields;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{
     Registry, filter::Targets, fmt, layer::SubscriberExt, registry, reload, util::SubscriberInitExt,
@@ -38,9 +39,12 @@ pub fn init(level: Level, format: Option<Format>) {
     let registry = registry().with(filter);
     // A second call, as in tests, keeps the existing subscriber.
     let started = match format {
-        Format::Text => registry.with(fmt::layer().with_writer(io::stderr).with_ansi(is_terminal)).try_init(),
+        Format::Text => {
+            let layer = fmt::layer().fmt_fields(EscapedFields).with_writer(io::stderr);
+            registry.with(layer.with_ansi(is_terminal)).try_init()
+        }
         Format::Json => {
-            let layer = fmt::layer().json().flatten_event(true).with_writer(io::stderr);
+            let layer = fmt::layer().json().flatten_event(true).with_writer(terminal_output::stderr);
             registry.with(layer).try_init()
         }
     };

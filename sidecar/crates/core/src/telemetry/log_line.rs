@@ -5,6 +5,7 @@
 use std::{fmt::Display, io::Write as _, time::Duration};
 
 use crds::config::AccessLogFormat;
+use terminal_output::EscapingWriter;
 
 /// An access log line under construction. Call [`finish`](AccessLogLine::finish) to terminate it.
 pub struct AccessLogLine<'a> {
@@ -122,7 +123,7 @@ fn write_escaped(out: &mut Vec<u8>, value: &[u8]) {
     }
     let start = out.len();
     // Serializing a string into a `Vec` cannot fail.
-    let _ = serde_json::to_writer(&mut *out, String::from_utf8_lossy(value).as_ref());
+    let _ = serde_json::to_writer(EscapingWriter::new(&mut *out), String::from_utf8_lossy(value).as_ref());
     out.pop();
     out.remove(start);
 }

@@ -2,7 +2,7 @@
 
 use std::{
     ffi::OsString,
-    io,
+    io::{self, PipeWriter},
     os::unix::process::CommandExt,
     path::Path,
     process::{Child, Command, ExitStatus, Stdio},
@@ -41,14 +41,17 @@ pub(super) fn run(
     stop: &CancellationToken,
 ) -> Result<(), CommandError> {
     let Some((program, arguments)) = command.split_first() else { return Ok(()) };
+    let spawn_error = |error| CommandError::Spawn(program.clone(), error);
+    let output = forward_to_stderr().map_err(spawn_error)?;
     let mut child = Command::new(program)
         .args(arguments.iter().map(|argument| substitute_path(argument, content_path)))
         .stdin(Stdio::null())
-        .stdout(io::stderr())
+        .stdout(output.try_clone().map_err(spawn_error)?)
+        .stderr(output)
         // Use a separate process group, so that child processes are killed too.
         .process_group(0)
         .spawn()
-        .map_err(|error| CommandError::Spawn(program.clone(), error))?;
+        .map_err(spawn_error)?;
     let started_at = Instant::now();
     loop {
         match child.try_wait() {
@@ -69,6 +72,14 @@ pub(super) fn run(
             }
         }
     }
+}
+
+/// Returns a pipe whose contents are escaped and copied to stderr. A command often quotes the content that it
+/// rejects.
+fn forward_to_stderr() -> io::Result<PipeWriter> {
+    let (mut reader, writer) = io::pipe()?;
+    thread::Builder::new().spawn(move || io::copy(&mut reader, &mut terminal_output::stderr()))?;
+    Ok(writer)
 }
 
 /// Returns whether the path placeholder is embedded in a longer argument, such as a shell script.
