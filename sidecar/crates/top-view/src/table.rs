@@ -65,7 +65,7 @@ pub(super) const COLUMNS: [Column; 16] = [
     Column { title: "P99", drop_priority: 4 },
     Column { title: "MEAN", drop_priority: 4 },
     Column { title: "DOWNTIME (LAST)", drop_priority: 11 },
-    Column { title: "CACHE HITS", drop_priority: 6 },
+    Column { title: "CACHE HITS", drop_priority: 2 },
     Column { title: "ADDRESS", drop_priority: 5 },
 ];
 

@@ -87,6 +87,15 @@ fn narrow_screen_drops_least_important_columns() {
 }
 
 #[test]
+fn cache_hits_fit_beside_long_names() {
+    let mut report = golden_report();
+    report.listeners[0].name = "n".repeat(60);
+    for columns in [80, 120] {
+        assert!(render_text(&report, columns, 24, 0).contains("CACHE HITS"), "{columns}");
+    }
+}
+
+#[test]
 fn short_screen_scrolls_to_offset() {
     assert_golden("low.txt", &render_text(&golden_report(), 100, 6, 2));
 }
