@@ -21,4 +21,4 @@ mod stored;
 mod text;
 pub mod units;
 
-pub use text::{format_error_chain, format_error_chain_with, truncate};
+pub use text::{format_error_chain, format_error_chain_with, pluralize, truncate};

@@ -1,6 +1,6 @@
 //! Helpers for formatting messages.
 
-use std::error::Error;
+use std::{error::Error, fmt::Display};
 
 /// Joins the messages of an error and its sources, skipping any that an earlier message already contains.
 pub fn format_error_chain(error: &(dyn Error + 'static)) -> String {
@@ -27,6 +27,12 @@ pub fn format_error_chain_with(
 /// Returns the first `max_chars` characters of `text`.
 pub fn truncate(text: &str, max_chars: usize) -> &str {
     text.char_indices().nth(max_chars).map_or(text, |(end, _)| &text[..end])
+}
+
+/// Formats `count` followed by the phrase that agrees with it, as in "1 pod has" and "2 pods have".
+pub fn pluralize(count: impl Display, singular: &str, plural: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {}", if count == "1" { singular } else { plural })
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Builds status conditions that follow the Kubernetes API conventions.
 
-use std::fmt::Display;
-
+pub(crate) use crds::pluralize;
 use crds::policy::conditions;
 use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
@@ -148,12 +147,6 @@ pub(crate) fn is_problem(condition: &Condition) -> bool {
 
 fn find_condition<'a>(conditions: &'a [Condition], type_: &str) -> Option<&'a Condition> {
     conditions.iter().find(|condition| condition.type_ == type_)
-}
-
-/// Formats `count` followed by the phrase that agrees with it, as in "1 pod has" and "2 pods have".
-pub(crate) fn pluralize(count: impl Display, singular: &str, plural: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {}", if count == "1" { singular } else { plural })
 }
 
 #[cfg(test)]

@@ -114,7 +114,8 @@ where
     }
     if healthy > 0 {
         let prefix = namespace.map(|namespace| format!(" in namespace {namespace}")).unwrap_or_default();
-        let text = format!("{healthy} of {total} {kind} objects{prefix} are healthy");
+        let (noun, verb) = if total == 1 { ("object", "is") } else { ("objects", "are") };
+        let text = format!("{healthy} of {total} {kind} {noun}{prefix} {verb} healthy");
         findings.insert(0, Finding::new(Severity::Ok, text));
     }
     findings

@@ -118,7 +118,11 @@ impl Printable for WorkloadExplanation {
             writeln!(out, "  pod {}:  {}", pod.name, pod.decision)?;
         }
         if self.pods.len() > MAX_LISTED_PODS {
-            writeln!(out, "  and {} more pods", self.pods.len() - MAX_LISTED_PODS)?;
+            writeln!(
+                out,
+                "  and {}",
+                crds::pluralize(self.pods.len() - MAX_LISTED_PODS, "more pod", "more pods")
+            )?;
         }
         Ok(())
     }

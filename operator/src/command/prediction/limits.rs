@@ -64,7 +64,8 @@ fn check_quotas(quotas: &[ResourceQuota], namespace: &str) -> Vec<Finding> {
         }
     }
     if findings.is_empty() {
-        let text = format!("{} quotas in namespace {namespace}, none on CPU or memory limits", quotas.len());
+        let quotas = crds::pluralize(quotas.len(), "quota", "quotas");
+        let text = format!("{quotas} in namespace {namespace}, none on CPU or memory limits");
         findings.push(Finding::new(Severity::Ok, text));
     }
     findings

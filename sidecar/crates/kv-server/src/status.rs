@@ -136,7 +136,8 @@ impl fmt::Display for KvStatus {
         if let Some(seconds) = self.staleness_seconds {
             writeln!(f, "compared  {seconds:.0} s ago")?;
         }
-        writeln!(f, "unshared  {} writes not acknowledged by any peer", self.unshared_writes)?;
+        let writes = crds::pluralize(self.unshared_writes, "write", "writes");
+        writeln!(f, "unshared  {writes} not acknowledged by any peer")?;
         writeln!(f, "clocks    {:.1} s apart at most", clock_skew_seconds.abs())?;
         // Only report a large clock offset, because a few seconds are normal after a store restarts.
         if clock_lead_seconds >= 60.0 {

@@ -4,7 +4,7 @@ mod settings;
 mod warm;
 
 use std::{
-    io::{self, Write},
+    io::Write,
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -12,7 +12,10 @@ use std::{
 use self::{settings::ListenerCache, warm::WarmArgs};
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use crds::config::{self, CacheSettings};
+use crds::{
+    config::{self, CacheSettings},
+    pluralize,
+};
 use sidecar_s3_cache::{Cache, CacheStoreMetrics, DiskDirectory, DiskSettings, StoreError, VerifyReport};
 
 #[derive(Debug, Args)]
@@ -92,7 +95,7 @@ impl CacheCommand {
 }
 
 fn print_summary(summary: &str) -> anyhow::Result<ExitCode> {
-    writeln!(io::stdout(), "{summary}").context("failed to print the result")?;
+    writeln!(terminal_output::stdout(), "{summary}").context("failed to print the result")?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -126,7 +129,7 @@ impl CacheAction {
         let summary = match self {
             Self::Status => directory
                 .and_then(|directory| directory.usage())
-                .map(|usage| format!("{} responses ({} MiB)", usage.objects, usage.bytes.div_ceil(1 << 20))),
+                .map(|usage| describe_usage(usage.objects, usage.bytes)),
             Self::Purge => directory.and_then(|directory| directory.purge()).map(describe_purge),
             Self::Verify => directory.and_then(|directory| directory.verify()).map(describe_verification),
             Self::Warm(_) => anyhow::bail!("the listener's port is unknown; pass its URL with --endpoint"),
@@ -146,24 +149,26 @@ impl CacheAction {
             Self::Status | Self::Warm(_) => {
                 cache.check_store_access().await.map_err(store_error)?;
                 let contents = cache.usage().await.map_err(store_error)?;
-                let responses = contents.objects;
+                let usage = describe_usage(contents.objects, contents.bytes);
                 let capacity = settings.settings.bucket_capacity();
-                let mebibytes = contents.bytes.div_ceil(1 << 20);
-                format!(
-                    "{responses} responses ({mebibytes} MiB) in bucket {bucket} at {endpoint}, capacity {capacity}"
-                )
+                format!("{usage} in bucket {bucket} at {endpoint}, capacity {capacity}")
             }
         })
     }
 }
 
+fn describe_usage(responses: u64, bytes: u64) -> String {
+    format!("{} ({} MiB)", pluralize(responses, "response", "responses"), bytes.div_ceil(1 << 20))
+}
+
 fn describe_purge(responses: u64) -> String {
-    format!("{responses} responses deleted")
+    pluralize(responses, "response deleted", "responses deleted")
 }
 
 fn describe_verification(report: VerifyReport) -> String {
     format!(
-        "{} responses are intact, {} were corrupt and deleted",
-        report.valid_objects, report.corrupt_objects
+        "{} intact, {} corrupt and deleted",
+        pluralize(report.valid_objects, "response is", "responses are"),
+        pluralize(report.corrupt_objects, "was", "were")
     )
 }

@@ -18,7 +18,10 @@ use aws_sdk_s3::{
     error::{ProvideErrorMetadata, SdkError},
 };
 use clap::Args;
-use crds::units::{HttpUrl, redact_url};
+use crds::{
+    pluralize,
+    units::{HttpUrl, redact_url},
+};
 use futures::{StreamExt, TryStreamExt, stream};
 use sidecar_s3_cache::{ResponseInterceptor, root_cause, s3_client_for_local_listener};
 use tokio::time::sleep;
@@ -105,9 +108,12 @@ impl WarmArgs {
         }
         Ok(match objects - cached {
             _ if objects == 0 => format!("{location} has no objects to cache"),
+            0 if objects == 1 => "1 object is cached".to_owned(),
             0 => format!("all {objects} objects are cached"),
             uncached => {
-                format!("{cached} of {objects} objects are cached; {uncached} are too small or not cacheable")
+                let objects = pluralize(objects, "object is", "objects are");
+                let uncached = pluralize(uncached, "is", "are");
+                format!("{cached} of {objects} cached; {uncached} too small or not cacheable")
             }
         })
     }

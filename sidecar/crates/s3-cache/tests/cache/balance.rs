@@ -107,5 +107,5 @@ async fn cached_response_is_served_and_listed_in_status() {
     let status = spawn_blocking(move || program().args(["cache", "status"]).output().unwrap());
     let status = with_step_timeout("`cache status` to finish", status).await.unwrap();
     let output = String::from_utf8_lossy(&status.stdout).into_owned();
-    assert!(output.starts_with("balance: 1 responses (3 MiB)"), "{output}");
+    assert!(output.starts_with("balance: 1 response (3 MiB)"), "{output}");
 }

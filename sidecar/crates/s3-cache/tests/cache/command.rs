@@ -48,7 +48,7 @@ async fn status_verify_and_purge_use_environment() {
     assert_eq!(status_and_output(&run_cli("cache status", &env_vars).await), (true, expected));
     let name = fixture.piece_keys(key(3)).remove(0);
     fixture.s3.state().put(&name, "damaged".into(), 0);
-    let verified = "balance: 4 responses are intact, 1 were corrupt and deleted".to_owned();
+    let verified = "balance: 4 responses are intact, 1 was corrupt and deleted".to_owned();
     assert_eq!(status_and_output(&run_cli("cache verify", &env_vars).await), (true, verified));
     assert_eq!(
         status_and_output(&run_cli("cache purge", &env_vars).await),

@@ -251,11 +251,11 @@ async fn commands_work_next_to_running_sidecar() {
     assert!(process.run_cache_command("purge").starts_with("s3: 3 responses deleted"));
     assert!(!process.read("/b/1000", None).await);
     wait_until("the object is indexed again", || {
-        process.run_cache_command("status").starts_with("s3: 1 responses")
+        process.run_cache_command("status").starts_with("s3: 1 response (")
     })
     .await;
     process.files("data").iter().for_each(DAMAGES[0]);
-    assert!(process.run_cache_command("verify").starts_with("s3: 0 responses are intact, 1 were corrupt"));
+    assert!(process.run_cache_command("verify").starts_with("s3: 0 responses are intact, 1 was corrupt"));
 }
 
 /// Compares random reads with the origin's bytes, among overwrites, evictions, restarts and kills.
