@@ -189,7 +189,10 @@ async fn check_nodes(client: &Client) -> Finding {
         }
     }
     match legacy_nodes {
-        0 => Finding::new(Severity::Ok, format!("{total} nodes support native sidecars")),
+        0 => Finding::new(
+            Severity::Ok,
+            format!("{} native sidecars", crds::pluralize(total, "node supports", "nodes support")),
+        ),
         _ => {
             let text = format!(
                 "{legacy_nodes} of {total} nodes are older than 1.29: pods that can be scheduled there get a \
@@ -269,14 +272,7 @@ async fn check_operator(client: &Client, namespace: &str) -> Vec<Finding> {
 
 /// Tests the webhook by creating a pod in dry-run mode.
 async fn check_webhook(client: &Client, namespace: &str) -> Finding {
-    let pod: Result<Pod, _> = serde_json::from_value(serde_json::json!({
-        "metadata": {"generateName": "sidecar-check-", "annotations": {annotations::INJECT: "true"}},
-        // The namespace may enforce the restricted Pod Security Standard.
-        "spec": {"containers": [{"name": "check", "image": "none", "securityContext": {
-            "runAsNonRoot": true, "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
-            "seccompProfile": {"type": "RuntimeDefault"},
-        }}]},
-    }));
+    let pod = serde_json::from_value::<Pod>(test_pod("true"));
     let Ok(pod) = pod else { return Finding::new(Severity::Error, "failed to build the test pod") };
     let dry_run = PostParams { dry_run: true, ..PostParams::default() };
     match Api::<Pod>::namespaced(client.clone(), namespace).create(&dry_run, &pod).await {
@@ -302,6 +298,18 @@ async fn check_webhook(client: &Client, namespace: &str) -> Finding {
     }
 }
 
+/// Returns a pod that meets the restricted Pod Security Standard, which the namespace may enforce.
+fn test_pod(inject_value: &str) -> serde_json::Value {
+    serde_json::json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {"generateName": "sidecar-check-", "annotations": {annotations::INJECT: inject_value}},
+        "spec": {"containers": [{"name": "check", "image": "none", "securityContext": {
+            "runAsNonRoot": true, "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
+            "seccompProfile": {"type": "RuntimeDefault"},
+        }}]},
+    })
+}
+
 async fn is_namespace_warn_only(client: &Client, namespace: &str) -> bool {
     let response = Api::<Namespace>::all(client.clone()).get_metadata(namespace).await;
     let labels = response.ok().and_then(|namespace| namespace.metadata.labels).unwrap_or_default();
@@ -311,11 +319,7 @@ async fn is_namespace_warn_only(client: &Client, namespace: &str) -> bool {
 /// Tests the webhook in a namespace where denials are downgraded to warnings. Dry-runs an invalid pod and
 /// expects a warning.
 async fn check_webhook_in_warn_only_namespace(client: &Client, namespace: &str) -> Finding {
-    let pod = serde_json::json!({
-        "apiVersion": "v1", "kind": "Pod",
-        "metadata": {"generateName": "sidecar-check-", "annotations": {annotations::INJECT: INVALID_INJECT_VALUE}},
-        "spec": {"containers": [{"name": "check", "image": "none"}]},
-    });
+    let pod = test_pod(INVALID_INJECT_VALUE);
     let request = Request::post(format!("/api/v1/namespaces/{namespace}/pods?dryRun=All"))
         .header(CONTENT_TYPE, "application/json")
         .body(Body::from(pod.to_string().into_bytes()));
