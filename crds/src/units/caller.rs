@@ -5,13 +5,13 @@ use std::{fmt, str::FromStr};
 use super::{AccountPattern, ValueError, account::MAX_ACCOUNT_PATTERN_LEN};
 use crate::schema;
 
-const PATTERN: &str = r"^(\*/\*|(\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$";
+const PATTERN: &str = r"^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$";
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum CallerPattern {
     /// `NAMESPACE/NAME` or `NAMESPACE/*`.
     Account(AccountPattern),
-    /// `./NAME` or `./*`, in the called pod's namespace. Holds the part after the slash.
+    /// `./NAME` or `./*`, in the called pod's namespace. Holds the part after `./`, which users may omit.
     Local(String),
     /// `*/*`.
     Any,
@@ -41,7 +41,7 @@ impl FromStr for CallerPattern {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let parsed = match text.strip_prefix("./") {
+        let parsed = match text.strip_prefix("./").or((!text.contains('/')).then_some(text)) {
             Some(name) => Some(Self::Local(name.to_owned())).filter(|local| local.resolve("a").is_some()),
             None if text == "*/*" => Some(Self::Any),
             None => text.parse().ok().map(Self::Account),
@@ -49,7 +49,7 @@ impl FromStr for CallerPattern {
         parsed.ok_or_else(|| {
             ValueError::new(
                 format!("{text:?} is not a valid ServiceAccount"),
-                "use NAMESPACE/NAME, such as shop/web, shop/* for a whole namespace, ./* for the pod's own, or */*",
+                "use NAME or NAMESPACE/NAME, such as shop/web, shop/* for a whole namespace, ./* for the pod's own, or */*",
             )
         })
     }
@@ -70,6 +70,6 @@ text_unit!(
     schema::string_schema(
         PATTERN,
         MAX_ACCOUNT_PATTERN_LEN,
-        "A ServiceAccount as NAMESPACE/NAME or NAMESPACE/*. The namespace . is the called pod's own, and */* is every identity.",
+        "A ServiceAccount as NAME, NAMESPACE/NAME or NAMESPACE/*. The default namespace, ., is the called pod's own, and */* is every identity.",
     )
 );

@@ -19,7 +19,7 @@ async fn rejects_invalid_mesh() -> anyhow::Result<()> {
         ("mesh: {mode: strict}", r#""Permissive", "Strict""#),
         ("mesh: {namespaces: [Shop]}", "spec.mesh.namespaces[0]"),
         ("mesh: {exclude: [a/b/c]}", "spec.mesh.exclude[0]"),
-        ("mesh: {allow: [{to: [cart], from: [web]}]}", "spec.mesh.allow[0].from[0]"),
+        ("mesh: {allow: [{to: [cart], from: [shop/web/a]}]}", "spec.mesh.allow[0].from[0]"),
         ("mesh: {allow: [{to: [shop/cart], from: []}]}", "spec.mesh.allow[0].to[0]"),
         ("mesh: {allow: [{to: [cart]}]}", "spec.mesh.allow[0].from"),
         ("mesh: {default: deny}", r#""Allow", "Deny""#),
@@ -47,7 +47,7 @@ async fn rejects_invalid_mesh() -> anyhow::Result<()> {
 async fn accepts_empty_and_full_mesh() -> anyhow::Result<()> {
     let namespace = ApiServer::shared().await.create_namespace("accepted-mesh").await?;
     let full = "{mode: Strict, namespaces: [pay], exclude: [db, pay/db], open: [{ports: [9090]}], \
-                allow: [{to: [cart, '*'], from: [shop/web, 'ops/*'], ports: [80]}]}";
+                allow: [{to: [cart, '*'], from: [client, shop/web, 'ops/*'], ports: [80]}]}";
     let by_request = "{default: Deny, skipPorts: [25], skipNetworks: ['fd00::/8'], allow: [\
                       {to: [web], networks: [10.8.0.0/16], ports: [http, 80]}, {to: [pay], from: [./*, '*/*'], \
                       requests: [{path: {value: /}}, {grpcMethod: {service: pay.Pay, method: Charge}}]}]}";
