@@ -9,7 +9,7 @@ use sidecar_http_types::message::RequestHead;
 
 use super::{
     line::{self, LogRecord, RecordKind},
-    redact::{DEFAULT_SECRET_PARAMS, QueryRedactor},
+    redact::{QueryRedactor, SECRET_NAMES, SECRET_SUFFIXES},
     span::{self, SpanDetails},
 };
 use crate::filters::trace::TraceContext;
@@ -42,7 +42,7 @@ pub fn redaction(bytes: &[u8]) {
         (true, 0) => b"&",
         (true, _) => b";",
     };
-    let names = [&DEFAULT_SECRET_PARAMS[..], &[CUSTOM_SECRET_PARAM]].concat();
+    let names = [SECRET_NAMES, SECRET_SUFFIXES, &[CUSTOM_SECRET_PARAM]].concat();
     let name = obfuscate_name(names[usize::from(*name_index) % names.len()], *encoding);
     let path = [before, separator, &name, b"=", SECRET_VALUE, after].concat();
     assert!(!contains_bytes(&logged(&path), SECRET_VALUE));

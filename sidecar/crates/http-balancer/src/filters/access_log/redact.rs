@@ -1,66 +1,73 @@
 //! Redacts the values of secret query parameters before a path is logged.
 
-use memchr::memchr;
+use memchr::{memchr, memchr2};
 
 const REDACTED: &[u8] = b"REDACTED";
 
-/// Lowercase names of the query parameters that are always redacted. They cover S3, Google and Azure
-/// signatures and credentials, and secrets that applications commonly use.
-pub(super) const DEFAULT_SECRET_PARAMS: [&str; 28] = [
-    "access_token",
-    "api-key",
-    "api_key",
+/// Words that mark a secret only as the whole name. Names are compared in lowercase and without punctuation, so
+/// that `api_key`, `api-key` and `apiKey` are the same.
+pub(super) const SECRET_NAMES: &[&str] = &["auth", "bearer", "code", "key", "otp", "pass", "sig", "totp"];
+
+/// Words that mark a secret at the end of a name, as in `private_token` and `X-Amz-Signature`.
+pub(super) const SECRET_SUFFIXES: &[&str] = &[
+    "accesskey",
+    "accesskeyid",
     "apikey",
+    "appkey",
     "assertion",
-    "auth",
-    "auth_token",
+    "authcode",
+    "authkey",
     "authorization",
-    "awsaccesskeyid",
-    "client_assertion",
-    "client_secret",
-    "code",
-    "id_token",
+    "authorizationcode",
+    "credential",
+    "credentials",
+    "customerkey",
+    "devicecode",
+    "hmac",
     "jwt",
-    "key",
+    "passcode",
+    "passphrase",
     "passwd",
     "password",
+    "passwordconfirmation",
+    "privatekey",
     "pwd",
-    "refresh_token",
+    "samlart",
+    "samlrequest",
+    "samlresponse",
     "secret",
-    "sig",
+    "secretkey",
+    "sessionid",
+    "sessionkey",
     "signature",
+    "subscriptionkey",
     "token",
-    "x-amz-credential",
-    "x-amz-security-token",
-    "x-amz-signature",
-    "x-goog-credential",
-    "x-goog-signature",
+    "tokenhint",
+    "verifier",
 ];
 
-/// Maximum length of a secret parameter's name.
+/// The endings of pagination cursors, which grant no access.
+const CURSOR_SUFFIXES: &[&str] = &["continuationtoken", "nexttoken", "pagetoken"];
+
+/// Only this many bytes at the end of a parameter's name are compared.
 const MAX_PARAM_NAME_LEN: usize = 64;
 
 /// Redacts a set of query parameters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct QueryRedactor {
-    /// Lowercase and sorted.
-    names: Box<[Box<str>]>,
+    extra_names: Box<[Vec<u8>]>,
 }
 
 impl QueryRedactor {
     pub(super) fn new(extra_names: &[String]) -> Self {
-        let extra_names = extra_names.iter().map(|name| name.to_ascii_lowercase().into_boxed_str());
-        let mut names: Vec<Box<str>> =
-            DEFAULT_SECRET_PARAMS.iter().map(|name| (*name).into()).chain(extra_names).collect();
-        names.sort_unstable();
-        names.dedup();
-        Self { names: names.into() }
+        let normalize = |name: &String| name.bytes().filter_map(normalize_name_byte).collect();
+        Self { extra_names: extra_names.iter().map(normalize).collect() }
     }
 
-    /// Passes the redacted path to `emit` in segments. Parameters are separated by `&`. Some servers also
-    /// split at `;`, so a secret name after `;` counts too, and everything up to the next `&` is redacted.
+    /// Passes the redacted path to `emit` in segments. Everything from a secret's name up to the next `&` is
+    /// redacted.
     pub(super) fn write_redacted<'a>(&self, path: &'a [u8], mut emit: impl FnMut(&'a [u8])) {
-        let Some(query) = memchr(b'?', path).map(|at| at + 1) else { return emit(path) };
+        let Some(query) = memchr2(b'?', b'#', path).map(|at| at + 1) else { return emit(path) };
         emit(&path[..query]);
         let mut rest = &path[query..];
         loop {
@@ -81,46 +88,56 @@ impl QueryRedactor {
         }
     }
 
-    /// Returns the offset at which a secret value starts in `parameter`.
+    /// Returns the offset at which a secret value starts in `parameter`. That can be inside another value,
+    /// because some servers also split at `;`, and a return URL has a query of its own.
     fn secret_value_offset(&self, parameter: &[u8]) -> Option<usize> {
-        let mut start = 0;
-        for part in parameter.split(|byte| *byte == b';') {
-            if let Some(equals) = memchr(b'=', part)
-                && self.is_secret(&part[..equals])
-            {
-                return Some(start + equals + 1);
+        let mut name = [0; MAX_PARAM_NAME_LEN];
+        // This is `None` inside a value.
+        let mut name_len = Some(0);
+        let mut rest = parameter;
+        while let Some(byte) = take_decoded_byte(&mut rest) {
+            match (byte, name_len) {
+                (b';' | b'?' | b'&' | b'#', _) => name_len = Some(0),
+                (b'=', Some(len)) if self.is_secret(&name[..len]) => {
+                    return Some(parameter.len() - rest.len());
+                }
+                (b'=', _) | (_, None) => name_len = None,
+                (_, Some(mut len)) => {
+                    let Some(byte) = normalize_name_byte(byte) else { continue };
+                    if len == name.len() {
+                        name.copy_within(1.., 0);
+                        len -= 1;
+                    }
+                    name[len] = byte;
+                    name_len = Some(len + 1);
+                }
             }
-            start += part.len() + 1;
         }
         None
     }
 
     fn is_secret(&self, name: &[u8]) -> bool {
-        let mut decoded = [0; MAX_PARAM_NAME_LEN];
-        let Some(length) = normalize_name(name, &mut decoded) else { return false };
-        let decoded = &decoded[..length];
-        self.names.binary_search_by(|secret_name| secret_name.as_bytes().cmp(decoded)).is_ok()
+        let ends_with_any = |words: &[&str]| words.iter().any(|word| name.ends_with(word.as_bytes()));
+        ends_with_any(SECRET_SUFFIXES) && !ends_with_any(CURSOR_SUFFIXES)
+            || SECRET_NAMES.iter().any(|word| word.as_bytes() == name)
+            || self.extra_names.iter().any(|extra| extra == name)
     }
 }
 
-/// Percent-decodes and lowercases `name`. Returns its length, or `None` if it is too long to be a secret's
-/// name.
-fn normalize_name(name: &[u8], decoded: &mut [u8; MAX_PARAM_NAME_LEN]) -> Option<usize> {
-    let mut length = 0;
-    let mut rest = name;
-    while let [first, tail @ ..] = rest {
-        let (byte, after) = match (first, tail) {
-            (b'%', [high, low, after @ ..]) => match (hex_digit(*high), hex_digit(*low)) {
-                (Some(high), Some(low)) => (high << 4 | low, after),
-                _ => (*first, tail),
-            },
-            _ => (*first, tail),
-        };
-        *decoded.get_mut(length)? = byte.to_ascii_lowercase();
-        length += 1;
-        rest = after;
+fn normalize_name_byte(byte: u8) -> Option<u8> {
+    (!byte.is_ascii_punctuation()).then_some(byte.to_ascii_lowercase())
+}
+
+/// Removes and returns the first byte of `text`, however many times it was percent-encoded.
+fn take_decoded_byte(text: &mut &[u8]) -> Option<u8> {
+    let mut byte = *text.split_off_first()?;
+    while let (b'%', [high, low, rest @ ..]) = (byte, *text)
+        && let Some((high, low)) = hex_digit(*high).zip(hex_digit(*low))
+    {
+        byte = high << 4 | low;
+        *text = rest;
     }
-    Some(length)
+    Some(byte)
 }
 
 fn hex_digit(byte: u8) -> Option<u8> {
