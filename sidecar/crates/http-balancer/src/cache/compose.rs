@@ -16,6 +16,7 @@ use super::{
     answer::Answer,
     control::is_one_of,
     key::{CHECKSUM_MODE, overrides_header, wants_checksums},
+    version::Uncacheable,
 };
 use crate::metrics::CacheResult;
 
@@ -71,6 +72,15 @@ impl MissReason {
             (Self::Busy, _) => "sidecar; fwd=bypass; detail=busy",
             (Self::StoreDown, _) => "sidecar; fwd=bypass; detail=store-down",
             (Self::Untrusted304, _) => "sidecar; fwd=bypass; detail=untrusted-304",
+        }
+    }
+
+    /// Returns the `Cache-Status` for a response that cannot be stored. A bypass keeps its own `detail`.
+    pub(super) fn uncacheable_status(self, cause: Uncacheable) -> String {
+        let status = self.cache_status(false);
+        match self {
+            Self::Busy | Self::StoreDown | Self::Untrusted304 => status.to_owned(),
+            _ => [status, "; detail=", cause.detail()].concat(),
         }
     }
 }

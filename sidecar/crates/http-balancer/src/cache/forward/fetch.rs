@@ -20,7 +20,7 @@ use crate::{
         record::ObjectRecord,
         request::{CacheAction, RequestedRange},
         storage::{BodyRead, CacheFillTap, ReadMode},
-        version::{StoragePolicy, VersionMetadata},
+        version::{StoragePolicy, Uncacheable, VersionMetadata},
     },
     metrics::CacheResult,
     upstream::{ForwardError, UpstreamExchange, UpstreamRequest},
@@ -239,7 +239,8 @@ impl CacheForwarder<'_> {
     async fn forward_unmodified(&mut self) -> Result<UpstreamExchange, ForwardError> {
         let exchange = self.send_to_origin().await?;
         if self.storage.is_still_too_small_to_cache(&self.key, self.response) {
-            self.response.add_header("Cache-Status", MissReason::NotCached.cache_status(false));
+            let status = MissReason::NotCached.uncacheable_status(Uncacheable::TooSmall);
+            self.response.add_header("Cache-Status", &status);
             self.cache.record_result(CacheResult::Miss);
             return Ok(exchange);
         }
@@ -277,19 +278,26 @@ impl CacheForwarder<'_> {
         exchange: UpstreamExchange,
         reason: MissReason,
     ) -> UpstreamExchange {
-        let fill = self.store_response(u64::MAX);
+        let fill = match self.store_response(u64::MAX) {
+            Ok(fill) => fill,
+            Err(cause) => {
+                self.response.add_header("Cache-Status", &reason.uncacheable_status(cause));
+                return exchange;
+            }
+        };
         let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
         self.response.add_header("Cache-Status", reason.cache_status(is_stored));
         exchange.with_body_tap(fill)
     }
 
     /// Applies the origin's response to the cache, and starts storing its bytes up to the object offset `end`.
-    pub(super) fn store_response(&mut self, end: u64) -> Option<CacheFillTap> {
+    pub(super) fn store_response(&mut self, end: u64) -> Result<Option<CacheFillTap>, Uncacheable> {
         self.select_key_for_response();
         let fill = self.start_fill(end);
         let is_overtaken = self.evict_if_overtaken();
-        let fill = fill.filter(|_| !is_overtaken);
-        if fill.is_none() {
+        let fill = fill.map(|fill| fill.filter(|_| !is_overtaken));
+        let is_filling = matches!(fill, Ok(Some(_)));
+        if !is_filling {
             self.storage.evict_if_outdated(self.key, self.response);
             self.storage.remember_if_too_small_to_cache(self.key, self.response);
             self.apply_forwarded_304();
@@ -297,14 +305,14 @@ impl CacheForwarder<'_> {
             self.record_if_read_anonymously();
         }
         if self.storage.serves_fills_at_once() && matches!(self.response.status, 200 | 206) {
-            self.cache.pending_misses.record_response(self.primary_key, fill.is_some());
+            self.cache.pending_misses.record_response(self.primary_key, is_filling);
         }
         self.record_grant(self.response);
         fill
     }
 
     /// Starts storing the origin's response, if it is cacheable.
-    fn start_fill(&self, end: u64) -> Option<CacheFillTap> {
+    fn start_fill(&self, end: u64) -> Result<Option<CacheFillTap>, Uncacheable> {
         let now = SystemTime::now();
         let request = self.request();
         let policy = StoragePolicy {
@@ -317,15 +325,21 @@ impl CacheForwarder<'_> {
         let (version, range) =
             VersionMetadata::from_cacheable_response(request, self.response, &policy, now)?;
         let range = range.start..range.end.min(end);
-        self.storage.start_fill(self.key, range, self.is_public, self.response.status == 206, |previous| {
-            match previous.filter(|previous| previous.id() == version.store_version_id()) {
-                // The new response determines the object's freshness.
-                Some(same) if same.version.has_checksums || !version.has_checksums => {
-                    same.refreshed(request, &self.response.fields, policy.salt).or_else(|| Some(same.clone()))
+        Ok(self.storage.start_fill(
+            self.key,
+            range,
+            self.is_public,
+            self.response.status == 206,
+            |previous| {
+                match previous.filter(|previous| previous.id() == version.store_version_id()) {
+                    // The new response determines the object's freshness.
+                    Some(same) if same.version.has_checksums || !version.has_checksums => same
+                        .refreshed(request, &self.response.fields, policy.salt)
+                        .or_else(|| Some(same.clone())),
+                    same => ObjectRecord::from_response(self.key, version, self.response, same, now),
                 }
-                same => ObjectRecord::from_response(self.key, version, self.response, same, now),
-            }
-        })
+            },
+        ))
     }
 
     /// Refreshes the cached version if the origin has confirmed it to a client's own conditional request.

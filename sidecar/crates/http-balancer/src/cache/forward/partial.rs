@@ -197,7 +197,7 @@ impl CacheForwarder<'_> {
         origin: UpstreamExchange,
         is_reusable: bool,
     ) -> (UpstreamExchange, &'static str) {
-        let fill = self.store_response(gap.end);
+        let fill = self.store_response(gap.end).unwrap_or_default();
         let cache_status = compose::partial_hit_status(fill.as_ref().is_some_and(CacheFillTap::is_storing));
         origin.record_status(self.response.status);
         plan.open_first_gap(origin.with_body_tap(fill), is_reusable);

@@ -41,6 +41,35 @@ pub(super) struct StoragePolicy<'a> {
     pub(super) salt: BackendsSalt,
 }
 
+/// Why a response is not cacheable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Uncacheable {
+    Status,
+    UnknownLength,
+    TooSmall,
+    TooLarge,
+    NoStrongEtag,
+    UnknownRange,
+    NotShareable,
+    RecentlyModified,
+}
+
+impl Uncacheable {
+    /// Returns the `detail` of the response's `Cache-Status`.
+    pub(super) fn detail(self) -> &'static str {
+        match self {
+            Self::Status => "status",
+            Self::UnknownLength => "unknown-length",
+            Self::TooSmall => "too-small",
+            Self::TooLarge => "too-large",
+            Self::NoStrongEtag => "no-strong-etag",
+            Self::UnknownRange => "unknown-range",
+            Self::NotShareable => "not-shareable",
+            Self::RecentlyModified => "recently-modified",
+        }
+    }
+}
+
 /// The validators, size and freshness of one version of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct VersionMetadata {
@@ -72,39 +101,51 @@ struct Freshness {
 }
 
 impl VersionMetadata {
-    /// Returns the version and byte range of the response to a GET, or `None` if it is not cacheable.
+    /// Returns the version and byte range of the response to a GET, or why it is not cacheable.
     pub(super) fn from_cacheable_response(
         request: &RequestHead,
         response: &ResponseHead,
         policy: &StoragePolicy<'_>,
         now: SystemTime,
-    ) -> Option<(Self, Range<u64>)> {
-        let length = body_len(response)?;
+    ) -> Result<(Self, Range<u64>), Uncacheable> {
+        // The size or ETag of an error response would be a misleading reason.
+        let or_status =
+            |reason| if matches!(response.status, 200 | 206) { reason } else { Uncacheable::Status };
+        let length = body_len(response).ok_or(or_status(Uncacheable::UnknownLength))?;
         // Check the size first, because this check is cheap and often rules out most responses.
-        if !policy.lengths.contains(&length) {
-            return None;
+        if length < *policy.lengths.start() {
+            return Err(or_status(Uncacheable::TooSmall));
         }
+        if length > *policy.lengths.end() {
+            return Err(or_status(Uncacheable::TooLarge));
+        }
+        let weak_reason =
+            or_status(if length == 0 { Uncacheable::TooSmall } else { Uncacheable::NoStrongEtag });
         let is_strong = is_strong(response, length);
         let (range, size) = match is_strong {
-            true => body_range(response)?,
-            false if !policy.stores_weak_versions => return None,
+            true => body_range(response).ok_or(Uncacheable::UnknownRange)?,
+            false if !policy.stores_weak_versions => return Err(weak_reason),
             // Outside public prefixes, a 304 to a date or a weak ETag would not prove that the caller gets the
             // same bytes as the client that filled the cache.
             false if policy.is_public && has_storable_status(request, response) => (0..length, length),
-            false => return None,
+            false => return Err(weak_reason),
         };
         // Some S3 services answer a `partNumber` request with a 200, as if the part were the whole object. Do
         // not cache such a response.
-        if response.status != 206 && key::has_part_number(request) || !is_shareable(request, response, policy)
-        {
-            return None;
+        if response.status != 206 && key::has_part_number(request) {
+            return Err(Uncacheable::UnknownRange);
+        }
+        if !is_shareable(request, response, policy) {
+            return Err(Uncacheable::NotShareable);
         }
         let version = Self::from_response(request, response, size, policy.salt, now);
-        let is_useful = match is_strong {
-            true => !version.is_recently_modified,
-            false => version.freshness.is_some() || version.conditional_header().is_some(),
-        };
-        is_useful.then_some((version, range))
+        match is_strong {
+            true if version.is_recently_modified => Err(Uncacheable::RecentlyModified),
+            false if version.freshness.is_none() && version.conditional_header().is_none() => {
+                Err(weak_reason)
+            }
+            _ => Ok((version, range)),
+        }
     }
 
     fn from_response(

@@ -33,6 +33,7 @@ fn now() -> SystemTime {
 fn cacheable_version(request: &str, lines: &str) -> Option<VersionMetadata> {
     let (request, response) = parse_heads(request, "200", lines);
     VersionMetadata::from_cacheable_response(&request, &response, &policy(&settings(), false), now())
+        .ok()
         .map(|(version, _)| version)
 }
 
@@ -78,7 +79,7 @@ fn query_signature_cannot_publish_authenticated_response() {
     request.parse(text).unwrap().unwrap();
     let is_cacheable = |public| {
         VersionMetadata::from_cacheable_response(&request, &response, &policy(&settings(), public), now())
-            .is_some()
+            .is_ok()
     };
     assert_eq!([is_cacheable(false), is_cacheable(true)], [true, false]);
 }
@@ -91,7 +92,7 @@ fn partial_response_keeps_range_without_checksums() {
             parse_heads("x-amz-checksum-mode: ENABLED\r\nRange: bytes=0-9\r\n", "206", &lines);
         let cacheable =
             VersionMetadata::from_cacheable_response(&request, &response, &policy(&settings(), false), now());
-        cacheable.map(|(version, range)| (version.has_checksums, version.size, range))
+        cacheable.ok().map(|(version, range)| (version.has_checksums, version.size, range))
     };
     assert_eq!(cacheable_range("0-9/10"), Some((false, 10, 0..10)));
     assert_eq!(cacheable_range("1-10/200"), Some((false, 200, 1..11)));
@@ -290,7 +291,7 @@ fn weak_responses_need_public_prefix_and_disk() {
         let (request, response) = parse_heads(request, status, &format!("{lines}Content-Length: 10\r\n"));
         let is_cacheable = |stores_weak_versions, is_public| {
             let policy = StoragePolicy { stores_weak_versions, ..policy(&settings, is_public) };
-            VersionMetadata::from_cacheable_response(&request, &response, &policy, now()).is_some()
+            VersionMetadata::from_cacheable_response(&request, &response, &policy, now()).is_ok()
         };
         let actual = [is_cacheable(true, true), is_cacheable(true, false), is_cacheable(false, true)];
         assert_eq!(actual, [expected, false, false], "{status} {lines}");

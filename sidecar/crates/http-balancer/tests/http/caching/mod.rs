@@ -334,3 +334,27 @@ async fn connection_based_auth_bypasses_cache() {
     }
     assert_eq!(other.get("/").await.header("cache-status"), Some("sidecar; fwd=uri-miss; stored"));
 }
+
+#[tokio::test]
+async fn cache_status_says_why_response_is_not_stored() {
+    let cached = CacheFixture::new(json!({"minSize": "1Ki", "maxSize": "1Mi"})).await;
+    cached.put("/b/small", "a");
+    cached.put("/b/large", vec![0; 2 << 20]);
+    let new = OriginObject::new(vec![0; 2048], "text/csv", 4_000_000_000);
+    cached.origin.state().objects.insert("/b/new".to_owned(), new);
+    for (path, detail) in [
+        ("/b/new", "recently-modified"),
+        ("/b/small", "too-small"),
+        ("/b/large", "too-large"),
+        ("/b/absent", "status"),
+    ] {
+        // The second request finds what the cache remembered of the first.
+        for _ in 0..2 {
+            let response = cached.request("alice", path, "").await;
+            assert_eq!(
+                response.header("cache-status"),
+                Some(&*format!("sidecar; fwd=uri-miss; detail={detail}"))
+            );
+        }
+    }
+}
