@@ -9,22 +9,30 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use sidecar_core::{flags::duration, telemetry::tap::TapFilter};
 use tokio::{io::Interest, net::unix::pipe};
 
-use crate::runtime::{hooks, tap::STARTED_NOTICE};
+use crate::runtime::{hooks, process_socket, tap::STARTED_NOTICE};
+
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) const EXAMPLES: &str = "Examples:
-  sidecar tap --state-dir /var/run/sidecar
+  sidecar tap
+  sidecar tap --pid 4242 --errors
   sidecar tap --state-dir /var/run/sidecar --path /api --status 500-599";
 
 #[derive(Debug, Args)]
 pub(super) struct TapArgs {
-    /// State directory of the sidecar
+    /// State directory of the sidecar, if it has one
     #[arg(long, value_name = "DIR")]
-    state_dir: PathBuf,
+    state_dir: Option<PathBuf>,
+
+    /// Process ID of a sidecar without a state directory, such as `sidecar balance` or `sidecar login`
+    /// [default: the only one that is running]
+    #[arg(long, value_name = "PID", conflicts_with = "state_dir")]
+    pid: Option<u32>,
 
     #[command(flatten)]
     filter: TapFilter,
@@ -46,7 +54,14 @@ type TapTask = Box<dyn FnOnce(&SyncSender<TapEvent>) -> Option<anyhow::Result<()
 impl TapArgs {
     /// Runs each blocking operation on its own thread, and returns as soon as one of them finishes.
     pub(super) fn execute(self) -> anyhow::Result<()> {
-        let stream = hooks::start_tap(&self.state_dir, &self.filter)?;
+        let mut stream = match &self.state_dir {
+            Some(directory) => hooks::connect_tap(directory)?,
+            None => connect_to_process(self.pid.map_or_else(find_only_process, Ok)?)?,
+        };
+        stream.set_read_timeout(Some(START_TIMEOUT))?;
+        stream.set_write_timeout(Some(START_TIMEOUT))?;
+        // A sidecar that rejects the tap may already have closed the socket. Its reason can still be read.
+        let _ = writeln!(stream, "{}", serde_json::to_string(&self.filter)?);
         let (sender, events) = mpsc::sync_channel(1);
         let spawn = |task: TapTask| {
             let sender = sender.clone();
@@ -73,6 +88,19 @@ impl TapArgs {
     }
 }
 
+fn find_only_process() -> anyhow::Result<u32> {
+    let pids = process_socket::list_processes().context("failed to look for a sidecar; pass --pid")?;
+    let names: Vec<String> = pids.iter().map(u32::to_string).collect();
+    ensure!(pids.len() <= 1, "several sidecars are running; pass --pid with one of {}", names.join(", "));
+    pids.first().copied().context("found no running sidecar; if it has a state directory, pass --state-dir")
+}
+
+fn connect_to_process(pid: u32) -> anyhow::Result<UnixStream> {
+    process_socket::connect(pid).map_err(|error| {
+        anyhow!("failed to reach a sidecar in process {pid} ({error}); if it has a state directory, pass --state-dir")
+    })
+}
+
 /// Copies requests to stdout and notices to stderr.
 fn print_lines(stream: UnixStream) -> anyhow::Result<()> {
     let mut stream = BufReader::new(stream);
@@ -82,8 +110,8 @@ fn print_lines(stream: UnixStream) -> anyhow::Result<()> {
     stream.get_ref().set_read_timeout(None)?;
     while line.ends_with('\n') {
         match line.starts_with('{') {
-            true => io::stdout().write_all(line.as_bytes())?,
-            false => io::stderr().write_all(line.as_bytes())?,
+            true => terminal_output::stdout().write_all(line.as_bytes())?,
+            false => terminal_output::stderr().write_all(line.as_bytes())?,
         }
         line.clear();
         stream.read_line(&mut line).context("failed to read from the sidecar")?;

@@ -47,13 +47,17 @@ impl CommandSocket {
     }
 
     pub(super) async fn accept(&self) -> UnixStream {
-        loop {
-            match self.socket.accept().await {
-                Ok((stream, _)) => return stream,
-                Err(error) => {
-                    tracing::debug!(%error, "failed to accept connection on command socket");
-                    sleep(ACCEPT_BACKOFF).await;
-                }
+        accept(&self.socket).await
+    }
+}
+
+pub(super) async fn accept(socket: &UnixListener) -> UnixStream {
+    loop {
+        match socket.accept().await {
+            Ok((stream, _)) => return stream,
+            Err(error) => {
+                tracing::debug!(%error, "failed to accept connection on command socket");
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }

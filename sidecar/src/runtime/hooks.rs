@@ -18,7 +18,7 @@ use std::{
 
 use sidecar_core::telemetry::{
     log::{self, Level},
-    tap::{Tap, TapFilter},
+    tap::Tap,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -114,14 +114,11 @@ pub(crate) fn wait_until_ready(state_dir: &Path, timeout: Duration) -> Result<()
     }
 }
 
-/// Asks the sidecar using `state_dir` for the requests that `filter` selects, and returns their stream.
-pub(crate) fn start_tap(state_dir: &Path, filter: &TapFilter) -> Result<net::UnixStream, HookError> {
+/// Returns a connection on which the sidecar using `state_dir` awaits the filter of a tap.
+pub(crate) fn connect_tap(state_dir: &Path) -> Result<net::UnixStream, HookError> {
     let path = state_dir.join(HOOK_SOCKET_FILE_NAME);
-    let start = || {
-        let request = [&TAP_COMMAND[..], &serde_json::to_vec(filter)?, b"\n"].concat();
-        connect_and_write(&path, &request, IO_TIMEOUT)
-    };
-    start().map_err(|source| HookError::Unreachable { path, source })
+    connect_and_write(&path, TAP_COMMAND, IO_TIMEOUT)
+        .map_err(|source| HookError::Unreachable { path, source })
 }
 
 /// Sends a command and returns the number of response bytes read.
@@ -150,7 +147,7 @@ pub(super) async fn serve(
         return;
     };
     let mut waiting = JoinSet::new();
-    let mut taps = JoinSet::new();
+    let mut taps = tap::TapReaders::new(tap);
     loop {
         while waiting.try_join_next().is_some() {}
         let mut stream = socket.accept().await;
@@ -164,15 +161,7 @@ pub(super) async fn serve(
                     let _ = timeout(IO_TIMEOUT, stream.write_all(b"\n")).await;
                 });
             }
-            Some(TAP_COMMAND) => {
-                // A tap's error only means that its client has disconnected or stalled.
-                while taps.try_join_next().is_some() {}
-                if taps.len() < tap::MAX_TAPS {
-                    taps.spawn(tap::stream_requests(stream, tap.clone()));
-                } else {
-                    let _ = tap::reject(stream).await;
-                }
-            }
+            Some(TAP_COMMAND) => taps.add(stream).await,
             Some(command) => {
                 if let Some((_, level)) =
                     LOG_LEVEL_COMMANDS.iter().find(|(candidate, _)| *candidate == command)

@@ -12,6 +12,7 @@ mod control;
 mod drain;
 pub(crate) mod hooks;
 mod listeners;
+pub(crate) mod process_socket;
 mod service_manager;
 mod services;
 mod signals;
@@ -189,9 +190,11 @@ async fn serve(mut options: RuntimeOptions) -> Result<(), RuntimeError> {
     let leave = CancellationToken::new();
     let health = Arc::new(SidecarHealth::new());
     tasks.spawn(service_manager::report_status_to_systemd(health.clone()));
+    let tap = output.log_writer.tap().clone();
     if let Some(directory) = &options.state_dir {
-        let tap = output.log_writer.tap().clone();
         tasks.spawn(hooks::serve(directory.clone(), leave.clone(), health.clone(), tap));
+    } else {
+        tasks.spawn(process_socket::serve(tap));
     }
     let mut endpoints = admin::AdminEndpoints::new(health.clone(), registry)
         .with_credentials(services.credentials.clone())

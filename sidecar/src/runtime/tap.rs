@@ -1,4 +1,4 @@
-//! Streams tapped requests over a connection to the hook socket. The client sends its filter as one line of
+//! Streams tapped requests over a Unix socket. The client sends its filter as one line of
 //! JSON. The sidecar responds with JSON access log lines, and with notices, which are plain text.
 
 use std::{io, time::Duration};
@@ -7,11 +7,12 @@ use sidecar_core::telemetry::tap::Tap;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     net::UnixStream,
+    task::JoinSet,
     time::timeout,
 };
 
 /// Maximum number of concurrent readers.
-pub(super) const MAX_TAPS: usize = 4;
+const MAX_TAPS: usize = 4;
 /// The first line of a stream, unless the sidecar rejects the reader.
 pub(crate) const STARTED_NOTICE: &str = "tap started\n";
 
@@ -21,8 +22,30 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_FILTER_BYTES: u64 = 16 << 10;
 
+/// The clients that are tapping the sidecar. Dropping this disconnects them.
+pub(super) struct TapReaders {
+    tap: Tap,
+    streams: JoinSet<io::Result<()>>,
+}
+
+impl TapReaders {
+    pub(super) fn new(tap: Tap) -> Self {
+        Self { tap, streams: JoinSet::new() }
+    }
+
+    pub(super) async fn add(&mut self, stream: UnixStream) {
+        // A stream's error only means that its client has disconnected or stalled.
+        while self.streams.try_join_next().is_some() {}
+        if self.streams.len() < MAX_TAPS {
+            self.streams.spawn(stream_requests(stream, self.tap.clone()));
+        } else {
+            reject(stream, &format!("{MAX_TAPS} taps are already running; stop one of them")).await;
+        }
+    }
+}
+
 /// Sends lines until the client disconnects.
-pub(super) async fn stream_requests(mut stream: UnixStream, tap: Tap) -> io::Result<()> {
+async fn stream_requests(mut stream: UnixStream, tap: Tap) -> io::Result<()> {
     let (input, mut output) = stream.split();
     let mut input = BufReader::new(input.take(MAX_FILTER_BYTES));
     let mut filter = String::new();
@@ -37,7 +60,8 @@ pub(super) async fn stream_requests(mut stream: UnixStream, tap: Tap) -> io::Res
     while timeout(FLUSH_INTERVAL, input.read_u8()).await.is_err() {
         let (mut lines, dropped) = reader.take_lines();
         if dropped > 0 {
-            let notice = format!("dropped {dropped} lines that arrived too quickly; use a narrower filter\n");
+            let dropped = crds::pluralize(dropped, "line", "lines");
+            let notice = format!("dropped {dropped} that arrived too quickly; use a narrower filter\n");
             lines.extend_from_slice(notice.as_bytes());
         }
         send(&mut output, &lines).await?;
@@ -45,9 +69,9 @@ pub(super) async fn stream_requests(mut stream: UnixStream, tap: Tap) -> io::Res
     Ok(())
 }
 
-/// Tells a client that the sidecar has too many readers.
-pub(super) async fn reject(mut stream: UnixStream) -> io::Result<()> {
-    send(&mut stream, format!("{MAX_TAPS} taps are already running; stop one of them\n").as_bytes()).await
+pub(super) async fn reject(mut stream: UnixStream, reason: &str) {
+    // An error only means that the client has disconnected.
+    let _ = send(&mut stream, format!("{reason}\n").as_bytes()).await;
 }
 
 async fn send(output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {

@@ -9,7 +9,7 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 use testkit::{
-    Sidecar, free_port, get,
+    Process, Sidecar, free_port, get,
     program::{Backend, config_with_http_listeners, http_listener_yaml, run, sidecar_path},
     retry,
 };
@@ -40,13 +40,9 @@ impl TappedSidecar {
 
     /// Starts a tap and returns its first notice. The tap exits with the sidecar at the latest.
     fn try_tap(&self, flags: &[&str]) -> (Child, String) {
-        let mut command = Command::new(sidecar_path());
-        command.arg("tap").arg("--state-dir").arg(self.state.path()).args(flags);
-        let mut tap =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut notice = String::new();
-        BufReader::with_capacity(1, tap.stderr.as_mut().unwrap()).read_line(&mut notice).unwrap();
-        (tap, notice)
+        start_tap(
+            Command::new(sidecar_path()).arg("tap").arg("--state-dir").arg(self.state.path()).args(flags),
+        )
     }
 
     fn tap(&self, flags: &[&str]) -> Child {
@@ -54,6 +50,14 @@ impl TappedSidecar {
         assert_eq!(notice, "tap started\n");
         tap
     }
+}
+
+fn start_tap(command: &mut Command) -> (Child, String) {
+    let mut tap =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notice = String::new();
+    BufReader::with_capacity(1, tap.stderr.as_mut().unwrap()).read_line(&mut notice).unwrap();
+    (tap, notice)
 }
 
 fn wait_for_exit(mut tap: Child) -> (Option<i32>, String) {
@@ -121,4 +125,77 @@ fn limits_concurrent_taps() {
     });
     drop(fixture);
     taps.into_iter().for_each(|tap| drop(wait_for_exit(tap)));
+}
+
+#[test]
+fn redacts_any_spelling_of_secret_names() {
+    let fixture = TappedSidecar::start();
+    let mut tap = fixture.tap(&[]);
+    let mut lines = BufReader::new(tap.stdout.take().unwrap()).lines();
+    for query in [
+        "accessToken=$&private_token=$&id_token_hint=$&ID-Token=$&clientSecret=$&X-Api-Key=$",
+        "user%5Bpassword%5D=$&token[]=$&code_verifier=$&SAMLResponse=$&AWSAccessKeyId=$",
+        "rd=/a?token=$&rd=%2Fa%3Fb%3D1%26accessToken%3D$&rd=%252Fa%2523id_token%253D$&b=1",
+        &format!("{}_token=$", "a".repeat(100)),
+        "continuation-token=1&pageToken=2&token_type=3&max-keys=4&sort_key=5&zipcode=6&prefix=code%3D7",
+    ] {
+        get(fixture.quiet, &format!("/?{}", query.replace('$', "hush"))).unwrap();
+        let line: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+        assert_eq!(line["path"], format!("/?{}", query.replace('$', "REDACTED")));
+    }
+    drop(fixture);
+    wait_for_exit(tap);
+}
+
+#[test]
+fn taps_balance_and_login() {
+    let backend = Backend::start("one");
+    let logs = tempfile::tempdir().unwrap();
+    let servers = [
+        "balance --health-path=/ --address=ADDRESS URL",
+        "login --http-address=ADDRESS --upstream=URL --client-id=a --client-secret=b --email-domain=* \
+         --cookie-secret=0123456789abcdef --provider=oidc --oidc-issuer-url=URL",
+    ]
+    .map(|line| {
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+        let line = line
+            .replace("ADDRESS", &address.to_string())
+            .replace("URL", &format!("http://{}", backend.address));
+        let log = logs.path().join(address.to_string());
+        let server =
+            Process::start("KILL", &log, |command| command.arg(sidecar_path()).args(line.split(' ')))
+                .unwrap();
+        retry("the listener", || get(address, "/"));
+        (server, address)
+    });
+    let (_, _, error) = run(&["tap"]);
+    for (server, address) in servers {
+        let pid = server.id().to_string();
+        assert!(error.contains("several sidecars are running") && error.contains(&pid), "{error}");
+        let (mut tap, notice) =
+            start_tap(Command::new(sidecar_path()).args(["tap", "--path=/a", "--pid", &pid]));
+        assert_eq!(notice, "tap started\n");
+        get(address, "/a?code=1").unwrap();
+        let line = BufReader::new(tap.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        assert!(line.contains(r#""path":"/a?code=REDACTED""#), "{line}");
+        assert_eq!(wait_for_exit(tap).0, Some(0));
+    }
+}
+
+mod privileged {
+    use std::os::unix::process::CommandExt;
+
+    use super::*;
+
+    #[test]
+    fn another_user_cannot_tap() {
+        let backend = Backend::start("one");
+        let sidecar = Sidecar::for_backend(backend.address, None);
+        // The other user may lack access to the build directory, so the program is passed as standard input.
+        let mut command = Command::new("/proc/self/fd/0");
+        command.stdin(std::fs::File::open(sidecar_path()).unwrap()).uid(65534).stderr(Stdio::piped());
+        let (code, error) =
+            wait_for_exit(command.args(["tap", "--pid", &sidecar.id().to_string()]).spawn().unwrap());
+        assert!(code == Some(1) && error.contains("as the sidecar's user"), "{error}");
+    }
 }
