@@ -163,6 +163,43 @@ spec:
         {{- include "sidecar-operator.runbook" (list $ "SidecarDescriptorsUsedUp") | nindent 8 }}
         summary: {{ `The sidecar in {{ $labels.namespace }}/{{ $labels.pod }} is using {{ $value | humanizePercentage }} of its file descriptors` | quote }}
         description: New connections will stall once the limit is reached. Shrink client connection pools or raise the container runtime's limit.
+    - alert: SidecarMeshCallsDenied
+      # Only the called pod counts every denial.
+      expr: sum by (namespace, peer, service, port) (rate(sidecar_mesh_denied_total{direction="Inbound", transport="Tls"}[5m])) > 0
+      for: 10m
+      labels:
+        severity: warning
+      annotations:
+        {{- include "sidecar-operator.runbook" (list $ "SidecarMeshCallsDenied") | nindent 8 }}
+        summary: {{ `The mesh does not admit calls from {{ $labels.peer }} to port {{ $labels.port }} in {{ $labels.namespace }}` | quote }}
+        description: Strict mode rejects these calls, and Permissive mode only counts them. Run `kubectl sidecar edges` in the namespace, and add the caller to mesh.allow if it is legitimate.
+    - alert: SidecarMeshPlaintextCallers
+      # Plaintext that the rules admit is not counted as denied. The peers are addresses, which can be numerous.
+      expr: sum by (namespace, port, transport) (rate(sidecar_mesh_denied_total{direction="Inbound", transport!="Tls"}[5m])) > 0
+      for: 10m
+      labels:
+        severity: warning
+      annotations:
+        {{- include "sidecar-operator.runbook" (list $ "SidecarMeshPlaintextCallers") | nindent 8 }}
+        summary: {{ `Port {{ $labels.port }} in {{ $labels.namespace }} receives plaintext calls that the mesh does not admit` | quote }}
+        description: Strict mode rejects these calls, and Permissive mode serves them. Run `kubectl sidecar edges` in the namespace to find the callers. Mesh them, or admit them with mesh.open or networks.
+    - alert: SidecarMeshPlaintextFallback
+      # A long-lived TCP connection is counted as a call only once. Even Strict mode may call an unmeshed pod by its address.
+      expr: |-
+        sum by (namespace, service, transport) (
+          rate(sidecar_mesh_requests_total{direction="Outbound", transport=~"Refused|Blocked|HandshakeFailed|ClusterIp"}[5m]) > 0
+          or
+          sidecar_mesh_open_connections{direction="Outbound", transport=~"Refused|Blocked|HandshakeFailed|ClusterIp"} > 0
+        )
+        unless
+        sum by (namespace, service, transport) (sidecar_mesh_requests_total{service="", transport="Refused"})
+      for: 10m
+      labels:
+        severity: warning
+      annotations:
+        {{- include "sidecar-operator.runbook" (list $ "SidecarMeshPlaintextFallback") | nindent 8 }}
+        summary: {{ `Calls from {{ $labels.namespace }} to {{ or $labels.service "pod addresses" }} fall back to plaintext ({{ $labels.transport }})` | quote }}
+        description: These calls are not encrypted, and would fail in Strict mode. Run `kubectl sidecar edges` in the namespace to see the callers and the cause.
   - name: sidecar-operator
     rules:
     - alert: SidecarWebhookFails

@@ -279,3 +279,41 @@ tests:
   - expr: count(ALERTS{alertname="SidecarWebhookUnreachable", alertstate="firing"})
     eval_time: 20m
     exp_samples: []
+- name: the mesh denies calls
+  interval: 1m
+  input_series:
+  - {series: 'sidecar_mesh_denied_total{direction="Inbound", transport="Tls", peer="shop/web"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_denied_total{direction="Outbound", transport="Tls", peer="shop/cart"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_denied_total{direction="Inbound", transport="Tls", peer="shop/once"}', values: 0+0x15 3+0x4}
+  - {series: 'sidecar_mesh_denied_total{direction="Inbound", transport="Rejected", peer="10.0.0.1", port="80"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_denied_total{direction="Inbound", transport="Rejected", peer="10.0.0.2", port="80"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_denied_total{direction="Inbound", transport="Plaintext", port="81"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_denied_total{direction="Inbound", transport="Plaintext", port="9090"}', values: 0+0x20}
+  - {series: 'sidecar_mesh_requests_total{direction="Inbound", transport="Plaintext", port="9090"}', values: 0+6x20}
+  promql_expr_test:
+  - expr: count by (peer) (ALERTS{alertname="SidecarMeshCallsDenied", alertstate="firing"})
+    eval_time: 20m
+    exp_samples:
+    - {labels: '{peer="shop/web"}', value: 1}
+  - expr: count by (port) (ALERTS{alertname="SidecarMeshPlaintextCallers", alertstate="firing"})
+    eval_time: 20m
+    exp_samples:
+    - {labels: '{port="80"}', value: 1}
+    - {labels: '{port="81"}', value: 1}
+- name: SidecarMeshPlaintextFallback
+  interval: 1m
+  input_series:
+  - {series: 'sidecar_mesh_requests_total{direction="Outbound", transport="Blocked", service="shop/cart"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_requests_total{direction="Outbound", transport="Refused", service="shop/db"}', values: 1+0x20}
+  - {series: 'sidecar_mesh_requests_total{direction="Outbound", transport="Tls", service="shop/encrypted"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_requests_total{direction="Outbound", transport="Plaintext", service="shop/skipped"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_requests_total{direction="Outbound", transport="NoBackend", service="shop/empty"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_requests_total{direction="Outbound", transport="HandshakeFailed", service="shop/recovered"}', values: 0+6x8 48+0x11}
+  - {series: 'sidecar_mesh_requests_total{direction="Outbound", transport="Refused", peer="10.0.0.1"}', values: 0+6x20}
+  - {series: 'sidecar_mesh_open_connections{direction="Outbound", transport="Refused", service="shop/db"}', values: 1+0x20}
+  promql_expr_test:
+  - expr: count by (service) (ALERTS{alertname="SidecarMeshPlaintextFallback", alertstate="firing"})
+    eval_time: 20m
+    exp_samples:
+    - {labels: '{service="shop/cart"}', value: 1}
+    - {labels: '{service="shop/db"}', value: 1}

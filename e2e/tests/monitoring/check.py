@@ -49,6 +49,44 @@ def check_alerts(directory: Path) -> str:
     return rules
 
 
+def check_mesh_panels(directory: Path) -> None:
+    """Evaluates the mesh's panels on given series, because the sidecars on loopback form no mesh."""
+    pod = 'namespace="default", policy="reports", pod="web", service="default/cart", port="80"'
+    series = []
+    for edge in ["Outbound Tls", "Outbound Blocked", "Inbound Tls", "Inbound Rejected"]:
+        direction, transport = edge.split()
+        labels = f'{pod}, direction="{direction}", transport="{transport}"'
+        for name, values in [
+            (f"requests_total{{{labels}}}", "0+240x10"),
+            (f"failures_total{{{labels}}}", "0+60x10"),
+            (f"denied_total{{{labels}}}", "0+60x10"),
+            (f"open_connections{{{labels}}}", "3+0x10"),
+            (f'request_duration_seconds_bucket{{{labels}, le="1"}}', "0+240x10"),
+            (f'request_duration_seconds_bucket{{{labels}, le="+Inf"}}', "0+240x10"),
+        ]:
+            series.append({"series": f"sidecar_mesh_{name}", "values": values})
+    panels = {panel["title"]: panel for panel in json.loads((CHART / "dashboards/sidecars.json").read_text())["panels"]}
+    totals = {
+        "Mesh calls": 8,
+        "Mesh success rate": 0.75,
+        "Mesh p99 latency": 0.99,
+        "Denied calls": 2,
+        "Plaintext calls": 4,
+        "Open plaintext connections": 3,
+    }
+    cases = [
+        {
+            "expr": f"round(sum({expand_variables(panels[title]['targets'][0]['expr'])}), 0.01)",
+            "eval_time": "10m",
+            "exp_samples": [{"labels": "{}", "value": total}],
+        }
+        for title, total in totals.items()
+    ]
+    path = directory / "panels.yaml"
+    path.write_text(json.dumps({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": cases}]}))
+    run("promtool", "test", "rules", path)
+
+
 def create_pods(api: ApiServer, binaries: Path, admin_ports: list[int]) -> None:
     """Creates an injected pod for each sidecar, and a pod from the operator's Deployment."""
     examples = REPO / "deploy/examples"
@@ -92,10 +130,15 @@ def start_prometheus(servers: Servers, api: ApiServer) -> int:
     return port
 
 
-def query(port: int, expression: str) -> list[dict[str, Any]]:
-    """Evaluates a query, and returns the series whose value is a number."""
+def expand_variables(expression: str) -> str:
     for name, value in VARIABLES.items():
         expression = expression.replace(name, value)
+    return expression
+
+
+def query(port: int, expression: str) -> list[dict[str, Any]]:
+    """Evaluates a query, and returns the series whose value is a number."""
+    expression = expand_variables(expression)
     try:
         response = fetch(port, "/api/v1/query?" + urllib.parse.urlencode({"query": expression}))
     except urllib.error.HTTPError as error:
@@ -146,6 +189,7 @@ def main(binaries: Path) -> None:
     with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
         servers = Servers(Path(name), stack)
         rules = check_alerts(servers.directory)
+        check_mesh_panels(servers.directory)
         api = ApiServer(servers)
         traffic = Traffic(servers, binaries / "sidecar")
         create_pods(api, binaries, traffic.admin_ports)
