@@ -9,6 +9,7 @@ use crds::{
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, core::DeserializeGuard};
 
+use super::listeners::ListenerSummary;
 use crate::sidecars::DesiredConfig;
 
 /// The reason to report when [`fetch_applied_config`] finds no configuration.
@@ -25,6 +26,8 @@ pub(crate) struct AppliedConfig {
     pub(crate) forwarding_listeners: Option<Vec<String>>,
     /// The mode and rules of the mesh, if the configuration has one.
     pub(crate) mesh: Option<MeshAccess>,
+    /// The HTTP, TCP and UDP listeners, and the key-value store.
+    pub(crate) listeners: Vec<ListenerSummary>,
 }
 
 /// Reads a policy's applied configuration. Returns `None` if the policy or its ConfigMap does not exist.
@@ -43,6 +46,7 @@ pub(crate) async fn fetch_applied_config(
     let config = data.values().rev().find_map(|text| serde_yaml::from_str::<SidecarConfig>(text).ok());
     let forwarding_listeners = config.as_ref().map(forwarding_listener_names);
     let mesh = config.as_ref().and_then(|config| Some(config.mesh.as_ref()?.access.clone()));
+    let listeners = config.as_ref().map(ListenerSummary::list).unwrap_or_default();
     let applied_generation = config.and_then(|config| config.policy).map(|policy| policy.generation);
     let mut deleted_policies = Vec::new();
     for addition in names::policy_names_after_first(policy) {
@@ -58,6 +62,7 @@ pub(crate) async fn fetch_applied_config(
         deleted_policies,
         forwarding_listeners,
         mesh,
+        listeners,
     }))
 }
 

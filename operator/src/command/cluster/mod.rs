@@ -5,6 +5,7 @@ pub(super) mod connection;
 pub(super) mod error;
 pub(super) mod health;
 pub(super) mod injected_pods;
+pub(super) mod listeners;
 mod mesh_state;
 pub(super) mod node_agent;
 pub(super) mod pod_proxy;

@@ -135,6 +135,7 @@ mod tests {
                 deleted_policies: deleted_policies.iter().map(|name| (*name).to_owned()).collect(),
                 forwarding_listeners: None,
                 mesh: None,
+                listeners: Vec::new(),
             };
             ConfigStatus::new(&report, Ok(&applied)).to_string()
         };

@@ -6,20 +6,25 @@ use std::{
     sync::Arc,
 };
 
-use crds::names::{
-    self, annotations,
-    labels::{INJECT, INJECT_ENABLED},
+use crds::{
+    names::{
+        self, annotations,
+        labels::{INJECT, INJECT_ENABLED},
+    },
+    pluralize,
 };
 use k8s_openapi::api::core::v1::{ContainerStatus, Namespace, Pod};
 use kube::{Api, Client, ResourceExt};
 use serde::Serialize;
 use serde_json::Value;
+use top_view::{MetricsSource, Report};
 
 use crate::{
     command::{
         cluster::{
             applied_config::{POLICY_DELETED, fetch_applied_config},
             connection::Connection,
+            listeners::ListenerSummary,
             pod_proxy::PodProxy,
             sidecar_state::SidecarState,
         },
@@ -58,6 +63,15 @@ struct SidecarDetails {
     captured: Vec<String>,
     redirected: Vec<String>,
     not_captured: Vec<String>,
+    listeners: Vec<ListenerSummary>,
+    /// The counts since the sidecar started, by listener.
+    cache_usage: BTreeMap<String, CacheUsage>,
+}
+
+#[derive(Serialize)]
+struct CacheUsage {
+    hits: u64,
+    misses: u64,
 }
 
 pub(crate) async fn explain_pod(connection: &Connection, pod: &Pod) -> PodExplanation {
@@ -97,6 +111,8 @@ async fn inspect_sidecar(
         }
     };
     let captured = captured_names::pod_captured_hosts(pod);
+    let listeners = applied.map(|applied| applied.listeners.clone()).unwrap_or_default();
+    let has_cache = listeners.iter().any(|listener| listener.cache.is_some());
     SidecarDetails {
         policy: policy.to_owned(),
         container: describe_sidecar_container(pod),
@@ -104,7 +120,18 @@ async fn inspect_sidecar(
         captured: captured.by_hosts_file,
         redirected: captured.by_redirect_rule,
         not_captured: captured_names::bypassed_hostnames(pod),
+        listeners,
+        cache_usage: if has_cache { fetch_cache_usage(&proxy).await } else { BTreeMap::new() },
     }
+}
+
+async fn fetch_cache_usage(proxy: &PodProxy) -> BTreeMap<String, CacheUsage> {
+    let report = proxy.scrape().await.ok().and_then(|metrics| Report::from_metrics(&metrics).ok());
+    let usage = report.into_iter().flat_map(|report| report.listeners).filter_map(|listener| {
+        let cache = listener.cache?;
+        Some((listener.name, CacheUsage { hits: cache.hits.total, misses: cache.misses.total }))
+    });
+    usage.collect()
 }
 
 impl Printable for PodExplanation {
@@ -122,6 +149,14 @@ impl Printable for PodExplanation {
             writeln!(out, "  mesh:           {mesh}")?;
             mesh.plaintext.iter().flatten().try_for_each(|call| writeln!(out, "  plaintext:      {call}"))?;
             mesh.rejected.iter().try_for_each(|call| writeln!(out, "  rejected:       {call}"))?;
+        }
+        for listener in &sidecar.listeners {
+            writeln!(out, "  listener:       {listener}")?;
+            let Some(cache) = &listener.cache else { continue };
+            let usage = sidecar.cache_usage.get(&listener.name).map(|CacheUsage { hits, misses }| {
+                format!("; {}, {}", pluralize(hits, "hit", "hits"), pluralize(misses, "miss", "misses"))
+            });
+            writeln!(out, "    cache:        {cache}{}", usage.unwrap_or_default())?;
         }
         if !sidecar.captured.is_empty() {
             writeln!(out, "  captured:       {}", sidecar.captured.join(", "))?;
@@ -203,9 +238,9 @@ fn describe_sidecar_container(pod: &Pod) -> String {
     };
     let ready = if status.ready { "ready" } else { "not ready" };
     format!(
-        "{}, {ready}, {} restarts, {}",
+        "{}, {ready}, {}, {}",
         describe_container_state(status),
-        status.restart_count,
+        pluralize(status.restart_count, "restart", "restarts"),
         status.image
     )
 }
