@@ -38,6 +38,7 @@ async fn hosts_file_encrypts_and_reports_clash() -> Result<()> {
             ("mutual TLS", check_encryption(ns).await),
             ("caller's header", check_caller_header(ns).await),
             ("tap", check_tap(ns, &web).await),
+            ("stat", check_stat(ns).await),
             ("port clash", check_clash(ns).await),
             ("condition", check_condition(ns).await),
         ])
@@ -106,6 +107,14 @@ async fn check_tap(ns: &Namespace, web: &str) -> Result<()> {
         ensure!(matches(&line, &expected), "expected {expected}, got {output:?}");
     }
     Ok(())
+}
+
+async fn check_stat(ns: &Namespace) -> Result<()> {
+    wait_for_item(ns, "stat deploy --window 2s", &json!({"workload": "deploy/web", "successRate": 1.0}))
+        .await?;
+    wait_for_item(ns, "stat client --by path --window 2s", &json!({"path": "/steady", "successRate": 1.0}))
+        .await
+        .map(drop)
 }
 
 async fn check_clash(ns: &Namespace) -> Result<()> {

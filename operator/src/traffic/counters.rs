@@ -40,7 +40,7 @@ pub(crate) struct TrafficSummary {
 
 impl TrafficCounters {
     /// Converts an edge of a report that covers `seconds`.
-    pub(super) fn from_edge(Edge { key, stats }: &Edge, seconds: f64) -> Self {
+    pub(crate) fn from_edge(Edge { key, stats }: &Edge, seconds: f64) -> Self {
         let shared =
             Self { open_connections: stats.open_connections, denied: stats.denied, ..Self::default() };
         if key.protocol == EdgeProtocol::Tcp {
@@ -55,6 +55,12 @@ impl TrafficCounters {
             latency: std::array::from_fn(|bucket| stats.latency.get(bucket).copied().unwrap_or_default()),
             ..shared
         }
+    }
+
+    pub(super) fn record_request(&mut self, has_failed: bool, seconds: f64) {
+        self.requests += 1;
+        self.failures += u64::from(has_failed);
+        self.latency[LATENCY_BOUNDS_MICROS.partition_point(|bound| (*bound as f64) < seconds * 1e6)] += 1;
     }
 
     pub(crate) fn add(&mut self, other: &Self) {

@@ -143,6 +143,11 @@ impl MeshEdge {
         }
     }
 
+    /// Returns `security` for a reader, to whom "refused" would suggest that the calls failed.
+    pub(crate) fn format_security(&self) -> &'static str {
+        if self.transport == EdgeTransport::Refused { "plain (server not meshed)" } else { self.security }
+    }
+
     pub(crate) fn format_strict_outcome(&self) -> &'static str {
         match self.fails_in_strict {
             Some(true) => "fails",

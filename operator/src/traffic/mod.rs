@@ -4,6 +4,7 @@
 mod counters;
 mod fold;
 mod merge;
+mod paths;
 mod pod;
 mod protocols;
 mod survey;
@@ -12,10 +13,13 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod verdict;
+mod window;
 
 pub(crate) use counters::{TrafficCounters, TrafficSummary};
 pub(crate) use fold::fold_edges;
 pub(crate) use merge::{MeshEdge, merge_edges, summarize_services};
+pub(crate) use paths::{PathTable, PathTraffic};
 pub(crate) use pod::{Peer, SurveyedPod};
 pub(crate) use protocols::describe_protocol_conflicts;
 pub(crate) use survey::{MeshSurvey, UnreachablePod};
+pub(crate) use window::EdgeTotals;

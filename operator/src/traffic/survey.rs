@@ -49,6 +49,8 @@ pub(crate) struct MeshSurvey {
     /// The policies of each namespace, including the cluster policies that select it.
     pub(crate) policies: BTreeMap<String, Vec<Arc<SidecarPolicy>>>,
     pub(crate) unreachable: Vec<UnreachablePod>,
+    /// The period that the reports cover, unless that is the last minute.
+    pub(crate) window: Option<crds::units::Duration>,
 }
 
 /// A meshed pod whose report is missing.

@@ -27,6 +27,8 @@ pub enum ClusterError {
     UnknownKind { given: String, supported: String },
     #[error("{given:?} is not a valid name: use a pod name, or TYPE/NAME such as deploy/web")]
     InvalidName { given: String },
+    #[error("{kind} is a resource type: add a name, as in {kind}/NAME")]
+    MissingName { kind: String },
     #[error("failed to write output")]
     Write(#[from] io::Error),
 }

@@ -1,40 +1,123 @@
 //! Formats the access log lines that `kubectl sidecar tap` receives.
 
 use crds::mesh::MeshListenerName;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
+use terminal_output::escape_line;
+use top_view::{display_width, truncate_middle};
 
-use super::TapFormat;
-use crate::command::traffic::format_latency;
+use crate::command::output::format_latency;
 
-/// Returns `None` if `line` is a notice or an error instead of a request.
-pub(super) fn format_request(pod: &str, line: &str, format: TapFormat) -> Option<String> {
-    let fields: Map<String, Value> = serde_json::from_str(line).ok()?;
-    let text = |name: &str| fields.get(name)?.as_str();
-    let listener = text("listener")?;
-    if let TapFormat::Json = format {
-        return Some(format!("{{\"pod\":{},{}", json!(pod), line.strip_prefix('{')?));
-    }
-    let account = text("clientId").and_then(|id| Some(id.split_once("/ns/")?.1.replacen("/sa/", "/", 1)));
-    let peer = match (MeshListenerName::parse(listener), account) {
-        (Some(MeshListenerName::Inbound(port)), account) => {
-            format!("from {} :{port}", account.as_deref().or(text("client")).unwrap_or("-"))
+const MIN_PATH_WIDTH: usize = 16;
+
+pub(super) struct RequestLine<'a> {
+    pub(super) pod: &'a str,
+    pub(super) fields: &'a Value,
+    pub(super) backend_pod: Option<String>,
+    pub(super) client_pod: Option<String>,
+}
+
+impl RequestLine<'_> {
+    pub(super) fn format(&self, max_width: Option<usize>) -> String {
+        let line = self.format_in_full();
+        match max_width {
+            Some(width) if display_width(&line) > width => self.format_within(width),
+            _ => line,
         }
-        (_, Some(account)) => format!("from {account} to {listener}"),
-        (Some(MeshListenerName::Outbound(target)), None) => format!("to {target}"),
-        (None, None) => format!("to {listener}"),
-    };
-    let number = |name: &str| fields.get(name)?.as_f64();
-    let mut line = format!(
-        "{} {pod} {peer} {} {} {} {}",
-        text("time").and_then(|time| time.split(['T', 'Z']).nth(1)).unwrap_or("-"),
-        text("method").unwrap_or("-"),
-        text("path").unwrap_or("-"),
-        number("status").map_or_else(|| "-".to_owned(), |status| status.to_string()),
-        format_latency(number("durationSeconds").unwrap_or_default()),
-    );
-    for (label, name) in [("grpc", "grpcStatus"), ("cause", "cause"), ("backend", "backend")] {
-        line.extend(text(name).map(|value| format!(" {label}={value}")));
     }
-    line.extend(number("tries").filter(|tries| *tries > 1.0).map(|tries| format!(" tries={tries}")));
-    Some(line.replace(char::is_control, "?"))
+
+    fn format_in_full(&self) -> String {
+        let [method, path] = ["method", "path"].map(|name| self.text(name).unwrap_or("-"));
+        let mut line =
+            format!("{} {} {} {method} {path} {}", self.time(), self.pod, self.peer(), self.outcome(None));
+        let backend = self.backend_pod.as_deref().or(self.text("backend"));
+        for (label, value) in
+            [("grpc", self.text("grpcStatus")), ("cause", self.text("cause")), ("backend", backend)]
+        {
+            line.extend(value.map(|value| format!(" {label}={value}")));
+        }
+        line.extend(self.retries());
+        escape_line(&line).into_owned()
+    }
+
+    /// Keeps the outcome whole, and shortens the path and then the names.
+    fn format_within(&self, width: usize) -> String {
+        let peer = match self.backend_pod.as_deref().filter(|backend| *backend != self.pod) {
+            Some(backend) => format!("to {}", without_template_hash(backend)),
+            None => self.peer(),
+        };
+        let grpc_status = self.text("grpcStatus");
+        let mut outcome = self.outcome(grpc_status);
+        outcome.extend(self.text("cause").map(|cause| format!(" {cause}")));
+        outcome.extend(self.retries());
+        let time = self.time().split('.').next().unwrap_or_default();
+        let mut start = format!("{time} {} {peer}", without_template_hash(self.pod));
+        // Every gRPC call is a POST.
+        start
+            .extend(self.text("method").filter(|_| grpc_status.is_none()).map(|method| format!(" {method}")));
+        let [start, path, outcome] =
+            [start.as_str(), self.text("path").unwrap_or("-"), outcome.as_str()].map(escape_line);
+        let available = width.saturating_sub(display_width(&outcome) + 2);
+        let path = shorten_path(&path, available.saturating_sub(display_width(&start)).max(MIN_PATH_WIDTH));
+        format!(
+            "{} {path} {outcome}",
+            truncate_middle(&start, available.saturating_sub(display_width(&path)))
+        )
+    }
+
+    fn peer(&self) -> String {
+        let listener = self.text("listener").unwrap_or("-");
+        let account =
+            self.text("clientId").and_then(|id| Some(id.split_once("/ns/")?.1.replacen("/sa/", "/", 1)));
+        match (MeshListenerName::parse(listener), account) {
+            (Some(MeshListenerName::Inbound(port)), account) => {
+                let caller = account.as_deref().or(self.client_pod.as_deref()).or(self.text("client"));
+                format!("from {} :{port}", caller.unwrap_or("-"))
+            }
+            (_, Some(account)) => format!("from {account} to {listener}"),
+            (Some(MeshListenerName::Outbound(target)), None) => format!("to {target}"),
+            (None, None) => format!("to {listener}"),
+        }
+    }
+
+    /// Returns `status` or else the HTTP status, followed by the latency.
+    fn outcome(&self, status: Option<&str>) -> String {
+        let http_status = self.fields["status"].as_u64().map(|status| status.to_string());
+        let latency = format_latency(self.fields["durationSeconds"].as_f64().unwrap_or_default());
+        format!("{} {latency}", status.or(http_status.as_deref()).unwrap_or("-"))
+    }
+
+    fn retries(&self) -> Option<String> {
+        self.fields["tries"].as_u64().filter(|tries| *tries > 1).map(|tries| format!(" tries={tries}"))
+    }
+
+    fn time(&self) -> &str {
+        self.text("time").and_then(|time| time.split(['T', 'Z']).nth(1)).unwrap_or("-")
+    }
+
+    fn text(&self, name: &str) -> Option<&str> {
+        self.fields[name].as_str()
+    }
+}
+
+/// Shortens the name of a Deployment's pod, such as `web-7d9f8b6c5-x2k4q`, to `web…x2k4q`.
+fn without_template_hash(pod: &str) -> String {
+    match pod.rsplitn(3, '-').collect::<Vec<_>>()[..] {
+        [suffix, hash, name] if suffix.len() == 5 && (8..=10).contains(&hash.len()) => {
+            format!("{name}…{suffix}")
+        }
+        _ => pod.to_owned(),
+    }
+}
+
+/// Removes the query and then the start of the path, whose end names the object or the gRPC method.
+fn shorten_path(target: &str, width: usize) -> String {
+    let path = match target.split_once('?') {
+        Some((path, _)) if display_width(target) > width => format!("{path}?…"),
+        _ => target.to_owned(),
+    };
+    if display_width(&path) <= width {
+        return path;
+    }
+    let ends = path.char_indices().rev().map(|(index, _)| &path[index..]);
+    format!("…{}", ends.take_while(|end| display_width(end) < width).last().unwrap_or_default())
 }

@@ -1,44 +1,37 @@
 //! `kubectl sidecar tap`: streams the requests of a workload's sidecars. It runs `kubectl exec` for each pod,
 //! so the user needs exec permission.
 
+mod filter_check;
 mod line;
+mod pod_names;
+mod session;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    io::{self, BufRead, BufReader, Read, Write},
-    process::{Child, Command, Stdio},
-    sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender},
-    thread,
+    io::{self, Write},
     time::{Duration, Instant},
 };
 
 use clap::{Args, ValueEnum};
-use crds::{
-    names::{SIDECAR_CONTAINER, volumes::STATE_PATH},
-    units::StatusRange,
-};
+use crds::units::StatusRange;
+use serde_json::{Value, json};
 
+pub(super) use self::session::{PodLine, TapSession};
+use self::{line::RequestLine, pod_names::PodNames};
 use super::{
     TargetArgs,
     cluster::{
-        connection::{self, ConnectionArgs},
+        connection::{self, Connection, ConnectionArgs},
         error::ClusterError,
         target::{ResourceKind, Target},
     },
 };
-use crate::sidecars::sanitize;
 
 /// Maximum number of pods to tap, each of which needs a kubectl process.
 const MAX_PODS: usize = 16;
-const QUEUE_CAPACITY: usize = 256;
-/// Lines are split at this length, which no access log line reaches.
-const MAX_LINE_BYTES: u64 = 64 << 10;
 /// Time allowed for the first tap to start.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-/// The command in the pod exits if it receives no heartbeat for this long.
-const HEARTBEAT_TIMEOUT_FLAG: &str = "--heartbeat-timeout=30s";
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An error tapping sidecars.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +42,8 @@ pub enum TapError {
     Kubectl(#[source] io::Error),
     #[error("no tap started within {} s: check that `kubectl exec` works for the pod", START_TIMEOUT.as_secs())]
     StartTimeout,
+    #[error("{0}")]
+    NoMatch(String),
     #[error("no pod is being tapped any more")]
     Ended,
     #[error("failed to write output")]
@@ -85,7 +80,7 @@ pub struct TapArgs {
     #[arg(long)]
     errors: bool,
 
-    /// Output format; json has all fields of the access log
+    /// Output format; wide ignores the width of the terminal, and json has all fields of the access log
     #[arg(short = 'o', long = "output", value_enum, default_value = "text", value_name = "FORMAT")]
     format: TapFormat,
 }
@@ -93,69 +88,72 @@ pub struct TapArgs {
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum TapFormat {
     Text,
+    Wide,
     Json,
-}
-
-/// A `kubectl exec` process, which is killed on drop.
-struct ExecProcess(Child);
-
-/// A line of either output of an [`ExecProcess`].
-struct PodLine {
-    pod: String,
-    text: String,
 }
 
 /// Prints requests until the user interrupts or all taps have ended. This blocks the calling thread.
 pub async fn tap(
     args: &TapArgs,
     flags: &ConnectionArgs,
-    out: impl Write,
-    mut notes: impl Write,
-) -> Result<(), TapError> {
-    let target = Target::parse(&args.target.reference)?;
-    let connection = connection::connect(flags).map_err(ClusterError::from)?;
-    let (pods, _) = target.list_injected_pods(&connection, flags).await?;
-    if pods.len() > MAX_PODS {
-        writeln!(notes, "Found {} pods, tapping {MAX_PODS} of them", pods.len())?;
-    }
-    let (sender, lines) = mpsc::sync_channel(QUEUE_CAPACITY);
-    let mut processes = Vec::new();
-    for pod in pods.iter().take(MAX_PODS) {
-        let mut kubectl = Command::new("kubectl");
-        kubectl.args(["exec", "-i", "-n", &connection.namespace, pod, "-c", SIDECAR_CONTAINER]);
-        kubectl.args(flags.to_kubectl_flags());
-        kubectl.args(["--", "/sidecar", "tap", "--state-dir", STATE_PATH, HEARTBEAT_TIMEOUT_FLAG]);
-        kubectl.args(args.to_filter_flags());
-        processes.push(ExecProcess::spawn(kubectl, pod, &sender).map_err(TapError::Kubectl)?);
-    }
-    drop(sender);
-    print_lines(&lines, args.format, out, notes)
-}
-
-fn print_lines(
-    lines: &Receiver<PodLine>,
-    format: TapFormat,
     mut out: impl Write,
     mut notes: impl Write,
 ) -> Result<(), TapError> {
+    let connection = connection::connect(flags).map_err(ClusterError::from)?;
+    let pods = select_pods(&args.target.reference, &connection, flags, &mut notes).await?;
+    let mut args = args.clone();
+    if let Some((to, pod)) = args.to.as_mut().zip(pods.first()) {
+        *to = filter_check::resolve_destination(&connection, pod, to, &mut notes).await?;
+    }
+    if let Some(from) = &args.from {
+        filter_check::check_caller(&connection, from, &mut notes).await?;
+    }
+    let session = TapSession::start(flags, &connection.namespace, &pods, &args.to_filter_flags())
+        .map_err(TapError::Kubectl)?;
+    let mut names = PodNames::new(&connection);
     let mut start_deadline = Some(Instant::now() + START_TIMEOUT);
     loop {
-        let timeout = start_deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
-        let PodLine { pod, text } = lines.recv_timeout(timeout).map_err(|error| match error {
-            RecvTimeoutError::Timeout => TapError::StartTimeout,
-            RecvTimeoutError::Disconnected => TapError::Ended,
-        })?;
-        if text == "tap started" {
-            start_deadline = None;
-        }
-        match line::format_request(&pod, &text, format) {
+        let line = match start_deadline {
+            Some(deadline) => session.next_line_before(deadline)?.ok_or(TapError::StartTimeout)?,
+            None => session.lines.recv().map_err(|_| TapError::Ended)?,
+        };
+        start_deadline = start_deadline.filter(|_| !line.is_start_notice());
+        match format_request(&line, args.format, &mut names).await {
             Some(request) => writeln!(out, "{request}")?,
-            None if text.contains("unrecognized subcommand") => {
-                writeln!(notes, "{pod}: the sidecar is an older version without `tap`: restart the pod")?;
-            }
-            None => writeln!(notes, "{pod}: {}", sanitize(&text))?,
+            None => line.write_notice(&mut notes)?,
         }
     }
+}
+
+/// Returns the pods to tap, and says in `notes` if there are more.
+pub(super) async fn select_pods(
+    reference: &str,
+    connection: &Connection,
+    flags: &ConnectionArgs,
+    mut notes: impl Write,
+) -> Result<Vec<String>, ClusterError> {
+    let (mut pods, _) = Target::parse(reference)?.list_injected_pods(connection, flags).await?;
+    if pods.len() > MAX_PODS {
+        writeln!(notes, "Found {} pods, tapping {MAX_PODS} of them", pods.len())?;
+        pods.truncate(MAX_PODS);
+    }
+    Ok(pods)
+}
+
+/// Returns `None` if the line is a notice or an error instead of a request.
+async fn format_request(line: &PodLine, format: TapFormat, names: &mut PodNames<'_>) -> Option<String> {
+    let fields: Value = serde_json::from_str(&line.text).ok()?;
+    let listener = fields["listener"].as_str()?;
+    let max_width = match format {
+        TapFormat::Json => {
+            return Some(format!("{{\"pod\":{},{}", json!(line.pod), line.text.strip_prefix('{')?));
+        }
+        TapFormat::Text => terminal_output::stdout_width(),
+        TapFormat::Wide => None,
+    };
+    let backend_pod = names.find(listener, fields["backend"].as_str()).await;
+    let client_pod = names.find(listener, fields["client"].as_str()).await;
+    Some(RequestLine { pod: &line.pod, fields: &fields, backend_pod, client_pod }.format(max_width))
 }
 
 impl TapArgs {
@@ -176,49 +174,4 @@ fn parse_name(text: &str, prefix: &str) -> Result<String, String> {
         Some((kind, _)) => Err(format!("requests cannot be selected by {kind}; use {prefix}NAME")),
         None => Ok(text.strip_prefix(prefix).unwrap_or(text).to_owned()),
     }
-}
-
-impl ExecProcess {
-    /// Starts `command`, sends its output to `lines`, and writes heartbeats to its input.
-    fn spawn(mut command: Command, pod: &str, lines: &SyncSender<PodLine>) -> io::Result<Self> {
-        let mut process =
-            Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?);
-        let Child { stdin, stdout, stderr, .. } = &mut process.0;
-        stdout.take().map(|output| forward_lines(output, pod.to_owned(), lines.clone())).transpose()?;
-        stderr.take().map(|output| forward_lines(output, pod.to_owned(), lines.clone())).transpose()?;
-        if let Some(mut stdin) = stdin.take() {
-            thread::Builder::new().spawn(move || {
-                while stdin.write_all(b"\n").is_ok() {
-                    thread::sleep(HEARTBEAT_INTERVAL);
-                }
-            })?;
-        }
-        Ok(process)
-    }
-}
-
-impl Drop for ExecProcess {
-    fn drop(&mut self) {
-        // An error only means that the process has already exited.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
-fn forward_lines(
-    output: impl Read + Send + 'static,
-    pod: String,
-    lines: SyncSender<PodLine>,
-) -> io::Result<()> {
-    let mut output = BufReader::new(output);
-    let forward = move || {
-        let mut line = Vec::new();
-        while matches!(output.by_ref().take(MAX_LINE_BYTES).read_until(b'\n', &mut line), Ok(1..)) {
-            let text = String::from_utf8_lossy(&line).trim_end().to_owned();
-            if !text.is_empty() && lines.send(PodLine { pod: pod.clone(), text }).is_err() {
-                return;
-            }
-            line.clear();
-        }
-    };
-    thread::Builder::new().spawn(forward).map(drop)
 }

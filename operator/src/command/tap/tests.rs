@@ -35,16 +35,14 @@ fn formats_requests_in_both_directions() {
         "time": "2026-11-22T05:30:00.123Z", "listener": "mesh:shop/cart:80", "method": "POST", "path": "/Cart/\u{1b}Add",
         "status": 200, "durationSeconds": 0.0012, "backend": "10.0.0.3:8080", "tries": 2, "cause": null, "grpcStatus": "UNKNOWN",
     });
-    let format =
-        |request: &Value, format| line::format_request("web-1", &request.to_string(), format).unwrap();
+    let format = |fields: &Value| {
+        RequestLine { pod: "web-1", fields, backend_pod: None, client_pod: None }.format(None)
+    };
     assert_eq!(
-        format(&request, TapFormat::Text),
-        "05:30:00.123 web-1 to shop/cart:80 POST /Cart/?Add 200 1.2ms grpc=UNKNOWN backend=10.0.0.3:8080 tries=2"
+        format(&request),
+        "05:30:00.123 web-1 to shop/cart:80 POST /Cart/\\u001bAdd 200 1.2ms grpc=UNKNOWN backend=10.0.0.3:8080 tries=2"
     );
     request["listener"] = json!("mesh:inbound:8080");
     request["clientId"] = json!("spiffe://cluster.local/ns/shop/sa/gateway");
-    assert!(format(&request, TapFormat::Text).contains(" web-1 from shop/gateway :8080 POST "));
-    let printed: Value = serde_json::from_str(&format(&request, TapFormat::Json)).unwrap();
-    request["pod"] = json!("web-1");
-    assert_eq!(printed, request);
+    assert!(format(&request).contains(" web-1 from shop/gateway :8080 POST "));
 }

@@ -81,10 +81,16 @@ pub(super) fn print_rules(view: &TrafficView, mut out: impl Write) -> Result<(),
         }
         writeln!(
             out,
-            "# The calls to namespace {namespace} in the last minute. Add any that are made less often."
+            "# The calls to namespace {namespace} in the last {}. Add any that are made less often.",
+            view.period()
         )?;
-        if !matches!(view.selection, Selection::Everything) {
-            writeln!(out, "# These rules cover only {}, so merge them with the existing ones.", view.scope)?;
+        let covered = match view.selection {
+            Selection::Everything => None,
+            Selection::Kind(kind) => Some(format!("{}s", kind.kind)),
+            Selection::Service(_) | Selection::Pods(_) => Some(view.scope.clone()),
+        };
+        if let Some(covered) = covered {
+            writeln!(out, "# These rules cover only {covered}, so merge them with the existing ones.")?;
         }
         calls.write_patch(&mut out)?;
     }

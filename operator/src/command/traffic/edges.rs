@@ -8,7 +8,7 @@ use std::{
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use super::{ScopeArgs, Selection, TrafficError, TrafficView, allow, write_table};
+use super::{ScopeArgs, Selection, TrafficError, TrafficView, allow, table::Table};
 use crate::{
     command::{
         cluster::{
@@ -31,7 +31,8 @@ pub struct EdgesArgs {
     #[command(flatten)]
     scope: ScopeArgs,
 
-    /// Output format; `allow` prints a policy patch with the rules that admit the calls seen
+    /// Output format; `wide` ignores the width of the terminal, and `allow` prints a policy patch with the
+    /// rules that admit the calls seen
     #[arg(short = 'o', long = "output", value_enum, default_value = "text", value_name = "FORMAT")]
     format: EdgesFormat,
 }
@@ -39,6 +40,7 @@ pub struct EdgesArgs {
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum EdgesFormat {
     Text,
+    Wide,
     Json,
     Yaml,
     Allow,
@@ -53,6 +55,8 @@ struct EdgeList<'a> {
     unreachable: &'a [UnreachablePod],
     #[serde(skip)]
     view: &'a TrafficView,
+    #[serde(skip)]
+    max_width: Option<usize>,
 }
 
 /// A name whose calls bypass a workload's sidecar. Sampling can miss these calls, so they are listed whether
@@ -72,18 +76,20 @@ pub async fn edges(
     out: impl Write,
     notes: impl Write,
 ) -> Result<(), TrafficError> {
-    print_edges(args, &connection::connect(flags).map_err(ClusterError::from)?, out, notes).await
+    let max_width = terminal_output::stdout_width().filter(|_| !matches!(args.format, EdgesFormat::Wide));
+    print_edges(args, &connection::connect(flags).map_err(ClusterError::from)?, max_width, out, notes).await
 }
 
 pub(super) async fn print_edges(
     args: &EdgesArgs,
     connection: &Connection,
+    max_width: Option<usize>,
     out: impl Write,
     mut notes: impl Write,
 ) -> Result<(), TrafficError> {
     let view = TrafficView::fetch(&args.scope, connection, &mut notes).await?;
     let format = match args.format {
-        EdgesFormat::Text => view.require_meshed_pods().map(|()| OutputFormat::Text)?,
+        EdgesFormat::Text | EdgesFormat::Wide => view.require_meshed_pods().map(|()| OutputFormat::Text)?,
         EdgesFormat::Json => OutputFormat::Json,
         EdgesFormat::Yaml => OutputFormat::Yaml,
         EdgesFormat::Allow => {
@@ -96,6 +102,7 @@ pub(super) async fn print_edges(
         sampled: view.sampled_workloads(),
         unreachable: &view.survey.unreachable,
         view: &view,
+        max_width,
     };
     OutputArgs { format }.print(&list, out)?;
     if format == OutputFormat::Text {
@@ -142,22 +149,27 @@ impl Printable for EdgeList<'_> {
                     .replace(", ", ","),
                 self.view.display_service(edge.service.as_deref().unwrap_or_default()).to_owned(),
                 edge.format_port(),
-                edge.security.to_owned(),
+                edge.format_security().to_owned(),
                 edge.traffic.format_rate(),
                 edge.traffic.format_success(),
                 edge.traffic.counters.denied.to_string(),
                 edge.format_strict_outcome().to_owned(),
             ]
         });
+        // Only its Service identifies a call that reached no workload.
+        let optional: &[&str] = match self.items.iter().any(|edge| edge.to.is_empty()) {
+            true => &["RPS", "PORT", "DENIED"],
+            false => &["SERVICE", "RPS", "PORT", "DENIED"],
+        };
         match self.items {
-            [] => writeln!(out, "No calls were seen in the last minute.")?,
-            _ => write_table(out, COLUMNS, rows)?,
+            [] => writeln!(out, "No calls were seen in the last {}.", self.view.period())?,
+            _ => Table { titles: &COLUMNS, optional, max_width: self.max_width }.write(out, rows)?,
         }
         if !self.not_captured.is_empty() {
             writeln!(out, "\nThese calls bypass the sidecar whenever they are made:")?;
             let calls = self.not_captured.iter();
             let rows = calls.map(|call| [call.from.display_name(home), call.name.clone(), call.why.clone()]);
-            write_table(out, ["FROM", "NAME", "REASON"], rows)?;
+            Table { titles: &["FROM", "NAME", "REASON"], optional: &[], max_width: None }.write(out, rows)?;
         }
         Ok(())
     }

@@ -1,10 +1,13 @@
-//! `kubectl sidecar stat` and `edges`: show the mesh's traffic of the last minute.
+//! `kubectl sidecar stat` and `edges`: show the mesh's recent traffic.
 
 mod allow;
 mod edges;
+mod paths;
 mod stat;
+mod table;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +20,6 @@ use clap::Args;
 use futures::{StreamExt, stream};
 use kube::Api;
 
-pub(super) use self::stat::format_latency;
 pub use self::{
     edges::{EdgesArgs, edges},
     stat::{StatArgs, stat},
@@ -27,10 +29,10 @@ use super::cluster::{
     error::ClusterError,
     injected_pods::visit_unfinished_pods,
     pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
-    target::Target,
+    target::{POD, ResourceKind, Target},
 };
 use crate::{
-    command::output::format_names,
+    command::{output::format_names, tap::TapError},
     index::KubePolicySource,
     traffic::{MeshEdge, MeshSurvey, Peer, SurveyedPod, merge_edges},
     webhook::PolicySource,
@@ -46,9 +48,13 @@ pub enum TrafficError {
     Cluster(#[from] ClusterError),
     #[error("{scope} has no meshed pod: add `mesh: {{}}` to a policy and restart its pods")]
     NoMeshedPods { scope: String },
+    #[error(transparent)]
+    Tap(#[from] TapError),
+    #[error("found no pods that belong directly to a {kind}: name one as TYPE/NAME, or use `stat pods`")]
+    NoWorkloads { kind: &'static str },
     #[error("no sidecar reported its traffic")]
     NoReports,
-    #[error("no calls to meshed pods were seen in the last minute: send some traffic and try again")]
+    #[error("no calls to meshed pods were seen: send some traffic and try again")]
     NoCalls,
     #[error("failed to write output")]
     Write(#[from] io::Error),
@@ -57,9 +63,17 @@ pub enum TrafficError {
 /// The arguments that select the traffic.
 #[derive(Debug, Clone, Args)]
 pub struct ScopeArgs {
-    /// Show only the calls that a pod or workload such as deploy/web makes or serves, or the calls to svc/NAME
-    #[arg(value_name = "POD|TYPE/NAME")]
+    /// Show only the calls that a pod or workload such as deploy/web makes or serves, or the calls to svc/NAME. A
+    /// type alone, such as deploy, selects all of its objects
+    #[arg(value_name = "POD|TYPE[/NAME]")]
     reference: Option<String>,
+
+    /// Name of the object, if the first argument is a type
+    name: Option<String>,
+
+    /// Measure for this long, up to 10m, instead of showing the last minute
+    #[arg(short = 't', long, alias = "time-window", value_name = "DURATION", value_parser = window::parse)]
+    window: Option<crds::units::Duration>,
 
     /// Show the traffic in all namespaces
     #[arg(short = 'A', long)]
@@ -68,6 +82,8 @@ pub struct ScopeArgs {
 
 enum Selection {
     Everything,
+    /// The calls that the pods or workloads of one type make or serve.
+    Kind(&'static ResourceKind),
     /// The calls to a Service, given as `NAMESPACE/NAME`.
     Service(String),
     /// The calls that these pods of the namespace make or serve.
@@ -85,7 +101,36 @@ struct TrafficView {
     edges: Vec<MeshEdge>,
 }
 
+impl ScopeArgs {
+    fn full_reference(&self) -> Option<String> {
+        let reference = self.reference.as_ref()?;
+        Some(self.name.as_ref().map_or_else(|| reference.clone(), |name| format!("{reference}/{name}")))
+    }
+}
+
 impl Selection {
+    /// Returns the selection's name for messages, and the selection.
+    async fn from_args(
+        args: &ScopeArgs,
+        connection: &Connection,
+        survey: &MeshSurvey,
+    ) -> Result<(String, Self), ClusterError> {
+        let namespace = &connection.namespace;
+        let place =
+            if args.all_namespaces { "the cluster".to_owned() } else { format!("namespace {namespace}") };
+        let Some(reference) = args.full_reference() else { return Ok((place, Self::Everything)) };
+        // A pod can have the name of a type, such as `job`.
+        let is_pod = !args.all_namespaces && survey.pods.iter().any(|pod| pod.name == reference);
+        if let Some(kind) = ResourceKind::find(&reference).filter(|_| !is_pod) {
+            return Ok((place, if kind.kind == "Service" { Self::Everything } else { Self::Kind(kind) }));
+        }
+        let target = Target::parse(&reference)?;
+        if args.all_namespaces {
+            return Err(ClusterError::NameInAllNamespaces { reference: target.to_string() });
+        }
+        Ok((target.describe(namespace), Self::resolve(&target, connection).await?))
+    }
+
     async fn resolve(target: &Target<'_>, connection: &Connection) -> Result<Self, ClusterError> {
         let object = target.fetch_object(connection).await?;
         if target.kind.kind == "Service" {
@@ -106,7 +151,7 @@ impl Selection {
     fn includes(&self, pod: &SurveyedPod) -> bool {
         match self {
             Self::Pods(names) => names.contains(&pod.name),
-            Self::Everything | Self::Service(_) => true,
+            Self::Everything | Self::Kind(_) | Self::Service(_) => true,
         }
     }
 }
@@ -120,33 +165,35 @@ impl TrafficView {
     ) -> Result<Self, TrafficError> {
         let Connection { client, namespace } = connection;
         let home = (!args.all_namespaces).then(|| namespace.clone());
-        let (scope, selection) = match (args.reference.as_deref().map(Target::parse).transpose()?, &home) {
-            (None, None) => ("the cluster".to_owned(), Selection::Everything),
-            (None, Some(_)) => (format!("namespace {namespace}"), Selection::Everything),
-            (Some(target), None) => {
-                return Err(ClusterError::NameInAllNamespaces { reference: target.to_string() }.into());
-            }
-            (Some(target), Some(_)) => {
-                (target.describe(namespace), Selection::resolve(&target, connection).await?)
-            }
-        };
         let mut survey = list_objects(connection, args.all_namespaces).await?;
+        let (scope, selection) = Selection::from_args(args, connection, &survey).await?;
         read_policies(connection, &mut survey, &mut notes).await?;
         let query = |pod: &SurveyedPod| {
             let sidecar = PodProxy::new(client, pod.namespace(), &pod.name);
             async move { sidecar.query_mesh().await }
         };
         survey.query_sidecars(|pod| selection.includes(pod), TIME_LIMIT, query).await;
+        if let Some(window) = args.window.filter(|_| survey.pods.iter().any(|pod| pod.report.is_some())) {
+            writeln!(notes, "Measuring for {window}...")?;
+            window::measure(&mut survey, client, window).await;
+        }
         warn_of_unreachable_pods(&survey, &mut notes)?;
         if !survey.unreachable.is_empty() && survey.pods.iter().all(|pod| pod.report.is_none()) {
             return Err(TrafficError::NoReports);
         }
         survey.find_outside_callers(client).await;
         let mut edges = merge_edges(&survey);
-        if let Selection::Service(service) = &selection {
-            edges.retain(|edge| edge.service.as_ref() == Some(service));
-        }
+        edges.retain(|edge| match &selection {
+            Selection::Service(service) => edge.service.as_ref() == Some(service),
+            Selection::Kind(kind) => edge.to.iter().chain([&edge.from]).any(|peer| has_kind(peer, kind)),
+            Selection::Everything | Selection::Pods(_) => true,
+        });
         Ok(Self { home, scope, selection, survey, edges })
+    }
+
+    /// Completes the phrase "in the last".
+    fn period(&self) -> String {
+        self.survey.window.map_or_else(|| "minute".to_owned(), |window| window.to_string())
     }
 
     /// Returns the selected workloads whose plaintext is sampled instead of counted.
@@ -208,6 +255,12 @@ impl TrafficView {
     }
 }
 
+/// Returns `true` if a workload is of this type. Every workload counts as pods.
+fn has_kind(workload: &Peer, kind: &ResourceKind) -> bool {
+    *kind == POD
+        || workload.name.split_once('/').and_then(|(prefix, _)| ResourceKind::find(prefix)) == Some(kind)
+}
+
 async fn list_objects(connection: &Connection, all_namespaces: bool) -> Result<MeshSurvey, ClusterError> {
     let Connection { client, namespace } = connection;
     let (pods, scope) = match all_namespaces {
@@ -257,23 +310,4 @@ fn warn_of_unreachable_pods(survey: &MeshSurvey, mut notes: impl Write) -> io::R
     by_reason.iter().try_for_each(|(reason, pods)| {
         writeln!(notes, "warning: no report from {}: {reason}", pods.join(", "))
     })
-}
-
-/// Writes aligned columns. Empty cells are shown as `-`.
-fn write_table<const N: usize>(
-    out: &mut dyn Write,
-    titles: [&str; N],
-    rows: impl Iterator<Item = [String; N]>,
-) -> io::Result<()> {
-    let rows = rows.map(|row| row.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }));
-    let rows: Vec<[String; N]> = [titles.map(str::to_owned)].into_iter().chain(rows).collect();
-    let widths: [usize; N] = std::array::from_fn(|column| {
-        rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default()
-    });
-    for row in &rows {
-        let cells: Vec<String> =
-            row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        writeln!(out, "{}", cells.join("  ").trim_end())?;
-    }
-    Ok(())
 }

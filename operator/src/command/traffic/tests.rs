@@ -71,8 +71,10 @@ async fn run(line: &str) -> Result<(String, String), TrafficError> {
     let mut out = Vec::new();
     let mut notes = Vec::new();
     match cli.command {
-        PluginCommand::Stat(args) => stat::print_stat(&args, &connection, &mut out, &mut notes).await?,
-        PluginCommand::Edges(args) => edges::print_edges(&args, &connection, &mut out, &mut notes).await?,
+        PluginCommand::Stat(args) => stat::print_stat(&args, &connection, None, &mut out, &mut notes).await?,
+        PluginCommand::Edges(args) => {
+            edges::print_edges(&args, &connection, None, &mut out, &mut notes).await?
+        }
         command => panic!("{command:?}"),
     }
     Ok((String::from_utf8(out).unwrap(), String::from_utf8(notes).unwrap()))
@@ -110,10 +112,10 @@ web      1/1     -             -    -      -      -      1    0       -
 #[tokio::test]
 async fn edges_name_plaintext_and_uncaptured_calls() {
     let expected = "\
-FROM                  TO             SERVICE  PORT  SECURITY          RPS  SUCCESS  DENIED  IN STRICT
-ingress/deploy/nginx  deploy/web     web      8080  plain (bypassed)  -    -        0       works
-deploy/web            deploy/db      db       8080  plain (refused)   -    100.00%  0       fails
-deploy/web            deploy/voting  voting   8080  mTLS              1.0  85.00%   58      fails
+FROM                  TO             SERVICE  PORT  SECURITY                   RPS  SUCCESS  DENIED  IN STRICT
+ingress/deploy/nginx  deploy/web     web      8080  plain (bypassed)           -    -        0       works
+deploy/web            deploy/db      db       8080  plain (server not meshed)  -    100.00%  0       fails
+deploy/web            deploy/voting  voting   8080  mTLS                       1.0  85.00%   58      fails
 
 These calls bypass the sidecar whenever they are made:
 FROM        NAME       REASON

@@ -3,6 +3,7 @@
 mod connection;
 mod mesh_check;
 mod objects;
+mod traffic;
 
 use std::{
     fs,

@@ -27,7 +27,7 @@ async fn setup() -> Result<Workstation> {
     Ok(workstation)
 }
 
-fn write_script(workstation: &Workstation, name: &str, text: &str) -> Result<()> {
+pub(super) fn write_script(workstation: &Workstation, name: &str, text: &str) -> Result<()> {
     // Write through a child process. A file that this process has open for writing cannot be executed, and a
     // concurrent test's fork would keep it open.
     let path = workstation.path(name);
@@ -63,6 +63,7 @@ async fn errors_name_the_object() -> Result<()> {
     let namespace = &workstation.namespace;
     for (command, expected) in [
         ("top sts/web", format!("error: StatefulSet \"web\" not found in namespace {namespace}\n")),
+        ("top deploy", "error: deploy is a resource type: add a name, as in deploy/NAME\n".to_owned()),
         ("log absent --level info", format!("error: Pod \"absent\" not found in namespace {namespace}\n")),
         (
             "top pod/web-a",
@@ -147,6 +148,27 @@ async fn kubectl_completes_names_through_plugin() -> Result<()> {
         ("status -n kube-sy", "kube-system\n:4\n"),
     ] {
         assert_eq!(workstation.kubectl(&format!("__complete sidecar {line}"))?.stdout, expected, "{line}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_format_escapes_untrusted_text() -> Result<()> {
+    let workstation = Workstation::new().await?;
+    for (name, text) in [("a", "a\u{202e}b"), ("b", "\u{1b}[2J\u{9b}\u{202e}")] {
+        let annotations = json!({crds::names::annotations::INJECTION_DECISION: text});
+        workstation.create(&[pod(&json!({"name": name, "annotations": annotations}))])?;
+        for format in ["text", "json", "yaml", text] {
+            let output = workstation.kubectl(&format!("sidecar explain {name} -n $NS -o {format}"))?;
+            let printed = output.stdout + &output.stderr;
+            assert!(
+                printed.contains(r"\u202e") && !printed.contains(['\u{1b}', '\u{9b}', '\u{202e}']),
+                "{printed:?}"
+            );
+            if ["json", "yaml"].contains(&format) {
+                assert_eq!(serde_yaml::from_str::<Value>(&printed)?["decision"], text);
+            }
+        }
     }
     Ok(())
 }

@@ -123,7 +123,7 @@ fn describe_call(edge: &MeshEdge, namespace: &str) -> String {
         EdgeTransport::Refused => {
             format!("{calls} are plaintext: mesh the server, or add it to mesh.exclude")
         }
-        _ => format!("{calls} are {}: see the caller's sidecar log", edge.security),
+        _ => format!("{calls} are {}: see the caller's sidecar log", edge.format_security()),
     }
 }
 

@@ -74,6 +74,11 @@ impl<'a> Target<'a> {
         Connection { namespace, .. }: &Connection,
     ) -> Result<K, ClusterError> {
         api.get(self.name).await.map_err(|error| match error {
+            kube::Error::Api(status)
+                if status.code == 404 && self.is_pod() && ResourceKind::find(self.name).is_some() =>
+            {
+                ClusterError::MissingName { kind: self.name.to_owned() }
+            }
             kube::Error::Api(status) if status.code == 404 => ClusterError::NotFound {
                 kind: self.kind.kind,
                 name: self.name.to_owned(),
