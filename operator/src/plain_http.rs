@@ -6,7 +6,10 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper::{Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpStream, ToSocketAddrs},
+};
 
 /// Returns the response status and body. Reading stops after the frame that brings the body to `max_bytes`.
 pub(crate) async fn get(
@@ -15,7 +18,16 @@ pub(crate) async fn get(
     path: &str,
     max_bytes: usize,
 ) -> Result<(StatusCode, Vec<u8>), Box<dyn Error + Send + Sync>> {
-    let stream = TcpStream::connect(address).await?;
+    get_over(TcpStream::connect(address).await?, host, path, max_bytes).await
+}
+
+/// Like [`get`], on a connection that is already open.
+pub(crate) async fn get_over(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    host: &str,
+    path: &str,
+    max_bytes: usize,
+) -> Result<(StatusCode, Vec<u8>), Box<dyn Error + Send + Sync>> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let request = Request::get(path).header(header::HOST, host).body(Empty::<Bytes>::new())?;
     let exchange = async {

@@ -22,6 +22,7 @@ mod mesh_teams;
 mod names;
 mod platform;
 mod pods;
+mod port_forward;
 mod references;
 mod routes;
 mod tcp;
