@@ -84,7 +84,7 @@ test-images: build
 
 .PHONY: test-local
 test-local: ## Run the unit, socket and process tests
-	$(TEST) $(LOCAL_TESTS) -- $(TEST_FLAGS) --skip privileged:: --skip in_browser::
+	$(TEST) $(LOCAL_TESTS) -- $(TEST_FLAGS) --skip privileged::
 
 .PHONY: test-api
 test-api: ## Test the CRDs, chart, webhook and controller against a real API server
@@ -127,12 +127,11 @@ test-s3: build ## Run S3 clients through the sidecar against MinIO
 
 .PHONY: test-protocols
 test-protocols: build ## Test WebSocket, gRPC and ACME clients and a browser with the sidecar, and check instructions per request
-	hack/install-packages openssl chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy iproute2:ip util-linux:unshare
+	hack/install-packages openssl chromium chromium-driver:chromedriver libnss3-tools:certutil valgrind nghttp2-client:h2load nginx-light:nginx curl tinyproxy-bin:tinyproxy redis-server iproute2:ip util-linux:unshare
 	e2e/bench/instructions --limits $(DEBUG)/sidecar
 	e2e/bench/mesh-instructions --limits $(DEBUG)/sidecar
 	hack/install-packages openjdk-17-jdk-headless:javac libyaml-snake-java:/usr/share/java/snakeyaml.jar
 	$(CARGO) test --workspace --test protocols
-	$(CARGO) test --workspace --lib in_browser::
 
 .PHONY: test-databases
 test-databases: build ## Run PostgreSQL, MySQL, Redis and DNS clients through the sidecar against real servers

@@ -57,6 +57,9 @@ fn run_plugin(PluginCli { command, connection }: PluginCli) -> anyhow::Result<Ex
     let out = stdout();
     let notes = stderr();
     match command {
+        PluginCommand::Dashboard(args) => {
+            build_runtime()?.block_on(command::dashboard(&args, &connection, out, notes))?
+        }
         PluginCommand::Explain(args) => {
             build_runtime()?.block_on(command::explain_object(&args, &connection, out))?
         }

@@ -7,7 +7,7 @@ use crds::units::{Duration, ValueError};
 use top_view::DisplayArgs;
 
 use super::{
-    EdgesArgs, LogLevel, ManifestArgs, OfflineArgs, StatArgs, StatusArgs, TapArgs,
+    DashboardArgs, EdgesArgs, LogLevel, ManifestArgs, OfflineArgs, StatArgs, StatusArgs, TapArgs,
     cluster::connection::ConnectionArgs,
     help::WithExamples,
     output::{OutputArgs, exit_with_usage},
@@ -76,6 +76,12 @@ impl PluginCli {
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
+    /// Open a web page with the service graph, problems, backends, caches and live requests
+    #[command(examples = &[
+        ("Open the dashboard for a namespace", "kubectl sidecar dashboard -n shop"),
+        ("Serve it on a remote machine, for an SSH tunnel", "kubectl sidecar dashboard --no-browser --port 8084"),
+    ])]
+    Dashboard(DashboardArgs),
     /// Explain why a pod or workload does or does not have a sidecar, and what a new pod would get
     #[command(examples = &[
         ("Explain a pod and show the state of its sidecar", "kubectl sidecar explain web-0"),

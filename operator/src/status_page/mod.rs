@@ -1,6 +1,7 @@
 //! An HTML overview of all policies, for administrators who manage many. It is rendered from the watch
 //! caches, so every replica can serve it. Each problem links to its remedy.
 
+pub(crate) mod dashboard;
 pub(crate) mod service_graph;
 
 use std::{sync::Arc, time::Duration};
@@ -17,7 +18,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 use top_view::document::{self, render_document};
 
-use self::service_graph::ServiceGraph;
+use self::{dashboard::Dashboard, service_graph::ServiceGraph};
 use crate::{
     controller::{
         conditions::{is_problem, pluralize},
@@ -51,7 +52,7 @@ pub(crate) struct StatusPage {
     pub(crate) leader_gauge: Gauge,
     pub(crate) certificates: Vec<CertificateExpiry>,
     pub(crate) replica_name: String,
-    pub(crate) graph: ServiceGraph,
+    pub(crate) graph: Arc<ServiceGraph>,
 }
 
 /// One row of the policy table.
@@ -107,11 +108,12 @@ const REMEDIES: [(&str, &str, &str); 6] = [
 ];
 
 impl StatusPage {
-    /// Returns a router that serves the page at `/`.
+    /// Returns a router that serves the page at `/`, and the service graph at `/dashboard`.
     pub(crate) fn router(self) -> Router {
         let cached: Mutex<Option<(Instant, String)>> = Mutex::default();
+        let dashboard = Dashboard::new(self.graph.clone());
         let shared = Arc::new((self, cached));
-        Router::new().route(
+        dashboard.router("/dashboard").route(
             "/",
             get(async move || {
                 let (page, cached) = &*shared;
@@ -147,6 +149,7 @@ impl StatusPage {
                 h1 { "sidecar operator " (env!("CARGO_PKG_VERSION")) " at " (self.replica_name) }
                 span class=(class) { (state) }
                 span .faint { (role) }
+                a .button href="dashboard" { "Service graph" }
             }
             h2 { "Policies" }
             (render_policy_table(&rows))

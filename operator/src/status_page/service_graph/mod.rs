@@ -1,12 +1,11 @@
-//! The service graph on the status page. The sidecars are polled only while someone requests the page, and
-//! all viewers share one poll.
+//! The mesh's traffic for the operator's pages. The sidecars are polled only while someone requests a page,
+//! and all viewers share one poll.
 
-mod layout;
 mod render;
 #[cfg(test)]
 mod tests;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, future::ready, net::SocketAddr, sync::Arc, time::Duration};
 
 use crds::names::{ADMIN_PORT, annotations};
 use futures::{FutureExt, future::BoxFuture};
@@ -18,12 +17,13 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use super::dashboard::{DashboardSource, PageContext, Snapshot};
 use crate::{
     controller::live,
     errors::format_error,
     index::Index,
     sidecars,
-    traffic::{MeshSurvey, SurveyedPod},
+    traffic::{MeshSurvey, SurveyedPod, fold_edges, merge_edges},
 };
 
 /// Minimum delay between the end of one poll and the start of the next.
@@ -36,24 +36,44 @@ const TIME_LIMIT: Duration = Duration::from_secs(10);
 const MAX_PODS: usize = 1_000;
 const MAX_NAMESPACES: usize = 20;
 
-/// Caches the rendered graphs.
+/// Caches the result of the last poll.
 pub(crate) struct ServiceGraph {
-    poll: Box<dyn Fn() -> BoxFuture<'static, Markup> + Send + Sync>,
-    latest: Arc<Mutex<Option<(Instant, Markup)>>>,
+    poll: Box<dyn Fn() -> BoxFuture<'static, MeshTraffic> + Send + Sync>,
+    latest: Arc<Mutex<Option<TimedPoll>>>,
     running_poll: Mutex<Option<JoinHandle<()>>>,
 }
 
+type TimedPoll = (Instant, Arc<MeshTraffic>);
+
+/// The result of a poll.
+#[derive(Default)]
+pub(super) struct MeshTraffic {
+    tables: Markup,
+    snapshots: BTreeMap<String, Arc<Snapshot>>,
+    error: Option<String>,
+}
+
 impl ServiceGraph {
-    pub(crate) fn new(client: Client, index: Arc<Index>) -> Self {
+    pub(crate) fn new(client: Client, index: Arc<Index>) -> Arc<Self> {
         Self::from_fn(move || poll(client.clone(), Arc::clone(&index)).boxed())
     }
 
-    pub(super) fn from_fn(poll: impl Fn() -> BoxFuture<'static, Markup> + Send + Sync + 'static) -> Self {
-        Self { poll: Box::new(poll), latest: Arc::default(), running_poll: Mutex::default() }
+    pub(super) fn from_fn(
+        poll: impl Fn() -> BoxFuture<'static, MeshTraffic> + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        Arc::new(Self { poll: Box::new(poll), latest: Arc::default(), running_poll: Mutex::default() })
     }
 
-    /// Returns the latest graphs without waiting, and starts a poll if one is due.
     pub(super) fn render(&self) -> Markup {
+        match self.latest().as_deref() {
+            None => html! { p .faint { "Looking for mesh traffic…" } },
+            Some(MeshTraffic { error: Some(error), .. }) => html! { h2 { "Mesh" } p .bad { (error) } },
+            Some(traffic) => traffic.tables.clone(),
+        }
+    }
+
+    /// Returns the latest traffic without waiting, and starts a poll if one is due.
+    fn latest(&self) -> Option<Arc<MeshTraffic>> {
         let mut running_poll = self.running_poll.lock();
         let is_idle = running_poll.as_ref().is_none_or(JoinHandle::is_finished);
         let latest = self.latest.lock().clone();
@@ -61,24 +81,63 @@ impl ServiceGraph {
             let poll = (self.poll)();
             let latest = Arc::clone(&self.latest);
             *running_poll = Some(tokio::spawn(async move {
-                let graphs = poll.await;
-                *latest.lock() = Some((Instant::now(), graphs));
+                let traffic = Arc::new(poll.await);
+                *latest.lock() = Some((Instant::now(), traffic));
             }));
         }
-        match latest {
-            Some((polled_at, graphs)) if polled_at.elapsed() < MAX_GRAPH_AGE => graphs,
-            _ => html! { p .faint { "Looking for mesh traffic…" } },
+        latest.filter(|(polled_at, _)| polled_at.elapsed() < MAX_GRAPH_AGE).map(|(_, traffic)| traffic)
+    }
+}
+
+impl DashboardSource for ServiceGraph {
+    fn context(&self) -> BoxFuture<'_, PageContext> {
+        let namespaces: Option<Vec<String>> =
+            self.latest().map(|traffic| traffic.snapshots.keys().cloned().collect());
+        let namespace = namespaces.iter().flatten().next().map_or("default", String::as_str).to_owned();
+        ready(PageContext { namespace, namespaces, has_details: false, context_flags: String::new() }).boxed()
+    }
+
+    fn snapshot<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Option<Arc<Snapshot>>, String>> {
+        let not_polled = || {
+            format!(
+                "namespace {namespace} has no meshed pods, or is beyond the limits of this page: run \
+                 `kubectl sidecar dashboard -n {namespace}`"
+            )
+        };
+        let snapshot = self.latest().map(|traffic| {
+            traffic
+                .snapshots
+                .get(namespace)
+                .cloned()
+                .ok_or_else(|| traffic.error.clone().unwrap_or_else(not_polled))
+        });
+        ready(snapshot.transpose()).boxed()
+    }
+}
+
+impl MeshTraffic {
+    fn new(survey: &MeshSurvey, omitted_namespaces: usize) -> Self {
+        let edges = fold_edges(&merge_edges(survey));
+        // Viewers are not authenticated, so they get no details.
+        let snapshot = |name: String| (name.clone(), Arc::new(Snapshot::new(&name, survey, &edges, None)));
+        Self {
+            tables: render::render_tables(survey, &edges, omitted_namespaces),
+            snapshots: survey.meshed_namespaces().into_iter().map(snapshot).collect(),
+            error: None,
         }
     }
 }
 
-async fn poll(client: Client, index: Arc<Index>) -> Markup {
+async fn poll(client: Client, index: Arc<Index>) -> MeshTraffic {
     let (namespaces, omitted) = select_namespaces(&index);
     let mut survey = MeshSurvey::default();
     let listed = timeout(TIME_LIMIT, list_objects(&client, &index, &namespaces, &mut survey)).await;
     let error = listed.map_or(Some("timed out".to_owned()), |result| Some(format_error(&result.err()?)));
     if let Some(error) = error {
-        return html! { h2 { "Mesh" } p .bad { "Failed to list the meshed pods: " (error) } };
+        return MeshTraffic {
+            error: Some(format!("Failed to list the meshed pods: {error}")),
+            ..MeshTraffic::default()
+        };
     }
     let query = |pod: &SurveyedPod| {
         let address = pod.ips.first().copied().filter(|address| live::is_pod_address(*address));
@@ -91,13 +150,7 @@ async fn poll(client: Client, index: Arc<Index>) -> Markup {
     survey.query_sidecars(|_| true, TIME_LIMIT, query).await;
     survey.find_outside_callers(&client).await;
     // A large mesh must not delay admissions, which share the runtime's two threads.
-    let graphs = tokio::task::spawn_blocking(move || render::render_graphs(&survey)).await;
-    html! {
-        (graphs.unwrap_or_default())
-        @if omitted > 0 {
-            p { "The graph omits " (omitted) " of the meshed namespaces; run " code { "kubectl sidecar edges -A" } "." }
-        }
-    }
+    tokio::task::spawn_blocking(move || MeshTraffic::new(&survey, omitted)).await.unwrap_or_default()
 }
 
 /// Returns the meshed namespaces that fit the limits, and the number of the others.

@@ -21,17 +21,22 @@ mod snapshot;
 mod store;
 mod table;
 mod text;
+mod window;
 
 #[cfg(test)]
 mod tests;
 
 use std::{env, error::Error, io, io::IsTerminal, time::Duration};
 
+pub use count::CounterStats;
 pub use exposition::{ExpositionError, Sample, for_each_sample};
 pub use live::run_top;
 pub use page::Dashboard;
-pub use report::{ListenerReport, Report, SiteState};
+pub use report::{BackendState, ListenerReport, Report, SiteState, TrafficStats};
+pub use snapshot::ListenerProtocol;
+pub use store::StoreReport;
 pub use text::{display_width, truncate_middle};
+pub use window::{CacheObstacle, MetricsWindow};
 
 /// Fetches a sidecar's `/metrics` output. Implementations enforce their own timeout and size limit.
 pub trait MetricsSource: Send + Sync + 'static {

@@ -1,0 +1,304 @@
+// Polls the server, and renders the view that the URL names.
+
+import { renderDetail } from './detail.js';
+import { byId, html, update } from './dom.js';
+import { formatBytes, formatRate, formatShare, sum, withCode } from './format.js';
+import { drawGraph, fitGraph } from './graph.js';
+import { currentView, linkTo, linkToNode } from './location.js';
+import {
+  listenersOf,
+  renderBackends,
+  renderCaches,
+  renderConnections,
+  renderProblems,
+  renderStores,
+  renderSuccess,
+  renderWorkloads,
+  sortTable,
+} from './tables.js';
+import { syncTap, tapOptions } from './tap.js';
+
+const POLL_MILLIS = 5000;
+/** The figures cover a minute, so this keeps the history complete while the page is hidden. */
+const HIDDEN_POLL_MILLIS = 60_000;
+const RETRY_MILLIS = 2000;
+const TIMEOUT_MILLIS = 60_000;
+const CONTEXT_TTL_MILLIS = 300_000;
+const MAX_CHIPS = 4;
+
+const NO_WORKLOADS =
+  'No workloads were found. Choose another namespace, or add `mesh: {}` to a policy and send some traffic.';
+const TABS = [
+  { id: 'graph', title: 'Graph', empty: NO_WORKLOADS },
+  { id: 'problems', title: 'Problems', empty: 'No problems were found.', render: renderProblemsTab },
+  { id: 'workloads', title: 'Workloads', empty: NO_WORKLOADS, render: renderWorkloads },
+];
+const DETAIL_TABS = [
+  {
+    id: 'backends',
+    title: 'Backends',
+    empty: 'No backends were reported. Add a listener or `mesh: {}` to a policy.',
+    render: renderBackends,
+  },
+  {
+    id: 'connections',
+    title: 'TCP and UDP',
+    empty: 'No connections were reported. Add a `tcp` or `udp` listener to a policy.',
+    render: renderConnections,
+  },
+  {
+    id: 'cache',
+    title: 'Cache',
+    empty: 'No cache was reported. Add `cache: {}` to the listener for S3.',
+    render: renderCaches,
+  },
+  {
+    id: 'store',
+    title: 'Store',
+    empty: 'No key-value store was reported. Add `kv: {}` to a policy.',
+    render: renderStores,
+  },
+];
+
+const state = { context: null, snapshot: null, history: [], error: null, view: currentView() };
+let polling;
+
+async function fetchJson(path, query, signal) {
+  const response = await fetch(`api/${path}?${new URLSearchParams(query)}`, {
+    signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MILLIS)]),
+  }).catch(() => {
+    throw new Error('the dashboard does not respond: check that its command is still running');
+  });
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
+}
+
+async function restartPolling() {
+  polling?.abort();
+  polling = new AbortController();
+  const { signal } = polling;
+  while (!signal.aborted) {
+    const error = await refresh(signal).then(
+      () => null,
+      ({ message }) => message,
+    );
+    if (signal.aborted) return;
+    state.error = error;
+    render();
+    const delay = state.snapshot && !error ? POLL_MILLIS : RETRY_MILLIS;
+    await new Promise(resolve => setTimeout(resolve, document.hidden ? HIDDEN_POLL_MILLIS : delay));
+  }
+}
+
+async function refresh(signal) {
+  if (!state.context || Date.now() > state.context.expiry) {
+    const context = await fetchJson('context', {}, signal);
+    // The operator knows its namespaces only after its first poll.
+    if (!context.hasDetails && !context.namespaces) return;
+    state.context = { ...context, expiry: Date.now() + CONTEXT_TTL_MILLIS };
+  }
+  if (!state.view.namespace) {
+    history.replaceState(null, '', linkTo({ namespace: state.context.namespace }));
+    state.view = currentView();
+  }
+  if (!state.snapshot) render();
+  const snapshot = await fetchJson('snapshot', { namespace: state.view.namespace }, signal);
+  if (snapshot) state.snapshot = indexSnapshot(snapshot);
+  await refreshHistory(signal);
+}
+
+async function refreshHistory(signal) {
+  const { namespace, node } = state.view;
+  const points = node ? await fetchJson('history', { namespace, node }, signal) : [];
+  if (node === state.view.node) state.history = points;
+}
+
+function indexSnapshot(snapshot) {
+  const nodes = Object.entries(snapshot.nodes).map(([id, node]) => {
+    const problems = snapshot.problems.filter(problem => problem.node === id);
+    const health = problems[0]?.severity ?? (node.inbound || node.outbound ? 'good' : 'idle');
+    return [id, { ...node, id, problems, health }];
+  });
+  return { ...snapshot, nodes: new Map(nodes), commandFlags: ` -n ${snapshot.namespace}${state.context.contextFlags}` };
+}
+
+function render() {
+  const { context, snapshot, view, error } = state;
+  const tabs = context?.hasDetails ? [...TABS, ...DETAIL_TABS] : TABS;
+  const tab = tabs.find(({ id }) => id === view.tab) ?? tabs[0];
+  const problems = snapshot?.problems ?? [];
+  document.title = `${problems.length ? `(${problems.length}) ` : ''}${snapshot?.namespace ?? 'dashboard'} - sidecar`;
+  if (context) renderPicker(context.namespaces, view.namespace ?? context.namespace);
+  update(
+    byId('tabs'),
+    tabs.map(({ id, title }) =>
+      html(
+        'a',
+        { href: linkTo({ tab: id, node: null, tap: null }), 'aria-current': id === tab.id },
+        title,
+        id === 'problems' &&
+          problems.length > 0 &&
+          html('span', { class: `badge ${problems[0].severity}` }, problems.length),
+      ),
+    ),
+    context?.hasDetails === false && html('a', { href: './' }, 'Policies'),
+  );
+  update(
+    byId('error'),
+    error && [
+      withCode(error),
+      snapshot && `. Showing the values of ${new Date(snapshot.time * 1000).toLocaleTimeString()}.`,
+    ],
+  );
+  update(byId('summary'), snapshot && renderSummary(snapshot));
+  renderPanel();
+  renderMain(tab);
+}
+
+function renderPicker(namespaces, current) {
+  const options = [...new Set([current, ...(namespaces ?? [])])].sort();
+  // A user who may not list the namespaces can still type one.
+  update(
+    byId('picker'),
+    'Namespace',
+    namespaces
+      ? html(
+          'select',
+          { id: 'namespace' },
+          options.map(name => html('option', {}, name)),
+        )
+      : html('input', { id: 'namespace', spellcheck: 'false' }),
+  );
+  if (namespaces || document.activeElement.id !== 'namespace') byId('namespace').value = current;
+}
+
+function renderSummary({ nodes, links, problems }) {
+  const figure = (value, caption) => html('span', { class: 'figure' }, html('strong', {}, value), ` ${caption}`);
+  const calls = sum(links, link => link.traffic.calls);
+  const caches = listenersOf([...nodes.values()]).flatMap(listener => listener.cache ?? []);
+  const reads = sum(caches, cache => cache.hits + cache.misses);
+  const allProblems = linkTo({ tab: 'problems', node: null, tap: null });
+  return [
+    html(
+      'div',
+      { class: 'chips' },
+      problems.length === 0 &&
+        html(
+          'span',
+          { class: `status ${links.length ? 'good' : 'idle'}` },
+          links.length ? 'No problems found' : 'No calls were seen in the last minute',
+        ),
+      problems
+        .slice(0, MAX_CHIPS)
+        .map(({ severity, node, title }) =>
+          html('a', { class: `chip ${severity}`, href: node ? linkToNode(node) : allProblems }, title),
+        ),
+      problems.length > MAX_CHIPS &&
+        html('a', { class: 'more', href: allProblems }, `${problems.length - MAX_CHIPS} more`),
+    ),
+    calls > 0 && [
+      figure(formatRate(sum(links, link => link.traffic.rate)), 'calls'),
+      figure(renderSuccess(1 - sum(links, link => link.traffic.failures) / calls), 'success'),
+    ],
+    reads > 0 && [
+      figure(formatShare(sum(caches, cache => cache.hits) / reads), 'cache hits'),
+      figure(formatBytes(sum(caches, cache => cache.savedBytes)), 'saved'),
+    ],
+  ];
+}
+
+function renderPanel() {
+  const { context, snapshot, view } = state;
+  syncTap(snapshot && context.hasDetails ? view : {}, renderPanel);
+  update(
+    byId('detail'),
+    snapshot && view.node ? renderDetail(view, snapshot, state.history, context.hasDetails) : null,
+  );
+}
+
+function renderMain(tab) {
+  const { snapshot, view, error } = state;
+  const search = byId('search').value.trim().toLowerCase();
+  const matches = node =>
+    [node.id, ...node.pods.map(pod => pod.name), ...node.services.map(name => name.split('/').pop())].some(name =>
+      name.toLowerCase().includes(search),
+    );
+  const nodes = [...(snapshot?.nodes.values() ?? [])].filter(matches);
+  const renderEmpty = text => html('p', { class: 'empty' }, withCode(text));
+  byId('canvas').hidden = Boolean(tab.render) || nodes.length === 0;
+  if (!snapshot) {
+    update(byId('content'), renderEmpty(error ? 'This namespace could not be read.' : 'Reading the sidecars…'));
+  } else if (byId('canvas').hidden) {
+    update(
+      byId('content'),
+      tab.render?.(nodes, snapshot) ?? renderEmpty(search ? 'Nothing matches the search.' : tab.empty),
+    );
+  } else {
+    update(byId('content'));
+    const selected = snapshot.nodes.get(view.node);
+    update(
+      byId('graph-note'),
+      drawGraph(snapshot, selected ? [selected] : nodes, view.node),
+      snapshot.omittedEdges > 0 && ` Omitted edges: ${snapshot.omittedEdges}.`,
+      snapshot.sampledPods > 0 && ` Plaintext is only sampled in ${snapshot.sampledPods} of the pods.`,
+    );
+  }
+}
+
+function renderProblemsTab(nodes, snapshot) {
+  return renderProblems(
+    snapshot.problems.filter(({ node }) => !node || nodes.some(({ id }) => id === node)),
+    snapshot,
+  );
+}
+
+addEventListener('hashchange', () => {
+  const previous = state.view;
+  state.view = currentView();
+  if (state.view.namespace !== previous.namespace) {
+    Object.assign(state, { snapshot: null, history: [], error: null });
+    restartPolling();
+  } else if (state.view.node !== previous.node) {
+    state.history = [];
+    byId('detail').scrollTop = 0;
+    // The next poll reports any error.
+    refreshHistory(polling.signal).then(renderPanel, renderPanel);
+  }
+  fitGraph();
+  render();
+});
+addEventListener('change', ({ target }) => {
+  if (target.id === 'namespace') {
+    location.hash = linkTo({ namespace: target.value.trim(), node: null, tap: null });
+  } else if (target.closest('#tap')) {
+    tapOptions[target.name] = target.type === 'checkbox' ? target.checked : target.value;
+    renderPanel();
+  }
+});
+addEventListener('click', async ({ target }) => {
+  const { table, column, copy } = target.dataset;
+  if (column) {
+    sortTable(table, column);
+    render();
+  } else if (copy) {
+    // Without HTTPS or loopback there is no clipboard, but the user can copy the selection.
+    getSelection().selectAllChildren(target.previousSibling);
+    await navigator.clipboard?.writeText(copy).then(() => update(target, 'Copied'));
+  }
+});
+addEventListener('keydown', event => {
+  if (event.target.matches('input, select')) return;
+  if (event.key === 'Escape') location.hash = linkToNode(null);
+  if (event.key === '/') {
+    event.preventDefault();
+    byId('search').focus();
+  }
+});
+byId('search').addEventListener('input', () => {
+  fitGraph();
+  render();
+});
+addEventListener('resize', render);
+document.addEventListener('visibilitychange', () => (document.hidden ? renderPanel() : restartPolling()));
+render();
+restartPolling();

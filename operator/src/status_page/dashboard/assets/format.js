@@ -1,0 +1,31 @@
+// Formats figures and names.
+
+import { html } from './dom.js';
+
+export const UNKNOWN = '–';
+
+const compact = new Intl.NumberFormat('en', { notation: 'compact' });
+const orUnknown = format => value => (Number.isFinite(value) ? format(value) : UNKNOWN);
+
+export const formatCount = orUnknown(value => compact.format(value < 1 ? value.toFixed(2) : value));
+export const formatRate = orUnknown(value => `${formatCount(value)}/s`);
+export const formatLatency = orUnknown(value =>
+  value < 0.9995 ? `${formatCount(value * 1000)}ms` : `${formatCount(value)}s`,
+);
+/** Rounds down, so that a single failure never shows as 100%. */
+export const formatShare = orUnknown(value => `${Math.floor(value * 1000 + 1e-9) / 10}%`);
+export const formatBytes = orUnknown(value => {
+  const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'];
+  const unit = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), units.length - 1);
+  return `${Number((value / 1024 ** unit).toFixed(unit ? 1 : 0))} ${units[unit]}`;
+});
+
+export const sum = (items, value) => items.reduce((total, item) => total + (value(item) ?? 0), 0);
+export const successOf = traffic => (traffic?.calls ? 1 - traffic.failures / traffic.calls : null);
+export const isFailing = traffic => traffic.failures > 0 || traffic.denied > 0;
+
+/** Removes the type from `[NAMESPACE/]TYPE/NAME`. */
+export const shortName = id => id.replace(/[^/]+\/([^/]+)$/, '$1');
+
+/** Renders the parts between backticks as code. */
+export const withCode = text => text.split('`').map((part, index) => (index % 2 ? html('code', {}, part) : part));

@@ -1,0 +1,96 @@
+//! Adds up a listener's reports from all pods of a workload.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use top_view::{BackendState, CacheObstacle, ListenerProtocol, ListenerReport, SiteState};
+
+use super::traffic::{Traffic, increase};
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ListenerSummary {
+    pub(super) protocol: ListenerProtocol,
+    pub(super) traffic: Traffic,
+    sent_per_second: f64,
+    received_per_second: f64,
+    pub(super) cache: Option<CacheSummary>,
+    /// By route and site.
+    routes: BTreeMap<String, BTreeMap<String, RouteSummary>>,
+    /// By address.
+    pub(super) backends: BTreeMap<String, BackendSummary>,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct BackendSummary {
+    pub(super) pod: Option<String>,
+    site: String,
+    is_standby: bool,
+    is_checked: bool,
+    /// The number of sidecars that know the backend, and of those that consider it down or have ejected it.
+    pub(super) observers: u32,
+    pub(super) down: u32,
+    pub(super) traffic: Traffic,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RouteSummary {
+    traffic: Traffic,
+    is_withdrawn: bool,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct CacheSummary {
+    pub(super) recent_hits: f64,
+    pub(super) recent_misses: f64,
+    /// The totals count from the start of each sidecar.
+    pub(super) hits: f64,
+    pub(super) misses: f64,
+    saved_bytes: f64,
+    saved_per_second: f64,
+    #[serde(skip)]
+    pub(super) obstacle: Option<CacheObstacle>,
+}
+
+impl ListenerSummary {
+    pub(super) fn add(&mut self, report: &ListenerReport, seconds: f64, obstacle: Option<CacheObstacle>) {
+        self.protocol = report.kind;
+        self.traffic.add(Traffic::from_stats(&report.traffic, seconds));
+        self.sent_per_second += report.traffic.sent_bytes.per_second.unwrap_or_default();
+        self.received_per_second += report.traffic.received_bytes.per_second.unwrap_or_default();
+        if let Some(cache) = &report.cache {
+            let sum = self.cache.get_or_insert_default();
+            sum.recent_hits += increase(cache.hits, seconds);
+            sum.recent_misses += increase(cache.misses, seconds);
+            sum.hits += cache.hits.total as f64;
+            sum.misses += cache.misses.total as f64;
+            sum.saved_bytes += cache.bytes.total as f64;
+            sum.saved_per_second += cache.bytes.per_second.unwrap_or_default();
+            sum.obstacle = sum.obstacle.into_iter().chain(obstacle).min();
+        }
+        for route in &report.routes {
+            let sites = self.routes.entry(route.name.clone()).or_default();
+            let sum = sites.entry(route.site.clone().unwrap_or_default()).or_default();
+            sum.traffic.add(Traffic::from_counters(route.requests, route.failures, seconds));
+            sum.is_withdrawn |= route.withdrawn;
+        }
+        for site in &report.sites {
+            for backend in &site.backends {
+                let sum = self.backends.entry(backend.address.clone()).or_insert_with(|| BackendSummary {
+                    pod: backend.pod.clone(),
+                    site: site.name.clone(),
+                    is_standby: true,
+                    ..BackendSummary::default()
+                });
+                sum.is_standby &= site.state == SiteState::Standby;
+                sum.is_checked |= backend.state != BackendState::Unchecked;
+                sum.observers += 1;
+                sum.down += u32::from(matches!(backend.state, BackendState::Down | BackendState::Ejected));
+                sum.traffic.add(Traffic::from_stats(&backend.traffic, seconds));
+            }
+        }
+    }
+}

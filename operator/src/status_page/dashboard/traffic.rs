@@ -1,0 +1,82 @@
+//! One set of figures for the calls of the mesh and those of a listener.
+
+use serde::Serialize;
+use top_view::{CounterStats, TrafficStats};
+
+use crate::traffic::{MeshEdge, TrafficCounters};
+
+/// The calls of about a minute. The counts are floats, so that untrusted reports cannot overflow them.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub(super) struct Traffic {
+    /// Calls per second. The mesh reports this only for HTTP.
+    pub(super) rate: Option<f64>,
+    pub(super) calls: f64,
+    pub(super) failures: f64,
+    pub(super) denied: f64,
+    /// Open connections or sessions, or a listener's requests in flight.
+    pub(super) open: f64,
+    pub(super) p50: Option<f64>,
+    pub(super) p99: Option<f64>,
+}
+
+impl Traffic {
+    pub(super) fn from_edges(edges: &[&MeshEdge]) -> Self {
+        let mut counters = TrafficCounters::default();
+        edges.iter().for_each(|edge| counters.add(&edge.traffic.counters));
+        let summary = counters.summarize();
+        let counters = &summary.counters;
+        Self {
+            rate: counters.requests_per_second,
+            calls: counters.requests as f64 + counters.connections as f64,
+            failures: counters.failed_calls() as f64,
+            denied: counters.denied as f64,
+            open: counters.open_connections as f64,
+            p50: summary.p50_seconds,
+            p99: summary.p99_seconds,
+        }
+    }
+
+    pub(super) fn from_stats(stats: &TrafficStats, seconds: f64) -> Self {
+        Self {
+            open: stats.in_flight as f64,
+            p50: stats.latency.map(|latency| latency.p50),
+            p99: stats.latency.map(|latency| latency.p99),
+            ..Self::from_counters(stats.requests, stats.failures, seconds)
+        }
+    }
+
+    pub(super) fn from_counters(calls: CounterStats, failures: CounterStats, seconds: f64) -> Self {
+        let failures = increase(failures, seconds);
+        // A failed connection is not counted as a call.
+        Self {
+            rate: calls.per_second,
+            calls: increase(calls, seconds).max(failures),
+            failures,
+            ..Self::default()
+        }
+    }
+
+    /// Adds the counts, and keeps the higher of each percentile.
+    pub(super) fn add(&mut self, other: Self) {
+        self.rate = self.rate.into_iter().chain(other.rate).reduce(|sum, rate| sum + rate);
+        self.calls += other.calls;
+        self.failures += other.failures;
+        self.denied += other.denied;
+        self.open += other.open;
+        self.p50 = self.p50.into_iter().chain(other.p50).reduce(f64::max);
+        self.p99 = self.p99.into_iter().chain(other.p99).reduce(f64::max);
+    }
+
+    pub(super) fn is_idle(self) -> bool {
+        self.calls + self.open == 0.0
+    }
+
+    pub(super) fn success(self) -> Option<f64> {
+        (self.calls > 0.0).then(|| 1.0 - self.failures / self.calls)
+    }
+}
+
+/// Returns how much a counter grew during a report of `seconds`.
+pub(super) fn increase(counter: CounterStats, seconds: f64) -> f64 {
+    (counter.per_second.unwrap_or_default() * seconds).round()
+}
