@@ -8,6 +8,7 @@ mod cache;
 mod cache_group;
 mod configuration;
 mod credentials;
+mod dashboard;
 mod databases;
 mod dual_stack;
 mod examples;
