@@ -28,6 +28,8 @@ const NAMESPACE: &str = "shop";
 pub struct TestMesh {
     pub authority: TestCa,
     pub tunnel_port: u16,
+    /// Extra arguments for each sidecar.
+    pub arguments: Vec<&'static str>,
 }
 
 /// A Service with one port.
@@ -53,7 +55,7 @@ impl TestService {
 
 impl TestMesh {
     pub fn new() -> Self {
-        Self { authority: TestCa::new(), tunnel_port: free_port() }
+        Self { authority: TestCa::new(), tunnel_port: free_port(), arguments: Vec::new() }
     }
 
     /// Starts the ready sidecar of a pod that runs as `account` (`NAMESPACE/NAME`) and accepts tunnels at `ip`.
@@ -81,7 +83,8 @@ impl TestMesh {
         let state = directory.path().to_str().unwrap().to_owned();
         let tunnel = SocketAddr::new(ip, self.tunnel_port).to_string();
         let files = ["run", "--config", file.to_str().unwrap(), "--state-dir", &state];
-        let arguments = [&files[..], &["--mesh", capture.as_str(), "--mesh-address", &tunnel]].concat();
+        let arguments =
+            [&files[..], &["--mesh", capture.as_str(), "--mesh-address", &tunnel], &self.arguments].concat();
         Sidecar::spawn_with_env(directory, free_address(), free_address(), &arguments, env_vars)
     }
 

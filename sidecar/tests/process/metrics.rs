@@ -20,12 +20,14 @@ const EXAMPLE_JWK: &str =
     r#"{"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}"#;
 
 /// Metrics that need a peer or a Service, which this test does not have.
-const CLUSTER_ONLY_METRICS: [&str; 9] = [
+const CLUSTER_ONLY_METRICS: [&str; 11] = [
     "sidecar_mesh_requests",
     "sidecar_mesh_failures",
     "sidecar_mesh_denied",
     "sidecar_mesh_open_connections",
     "sidecar_mesh_request_duration_seconds",
+    "sidecar_mesh_handshakes",
+    "sidecar_mesh_shared_tunnels",
     "sidecar_kv_staleness_seconds",
     "sidecar_http_backend_pod",
     "sidecar_tcp_backend_pod",

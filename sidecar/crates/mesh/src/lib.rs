@@ -30,7 +30,7 @@ use prometheus_client::registry::Registry;
 use sidecar_core::{config::source::ConfigUpdate, kubernetes::LookupStream, state::StateDir};
 use sidecar_net::{
     BindError, ConnectionFeeder, FeederSocket, ListenSocket, Workers,
-    mesh::{EdgeTable, Lookups},
+    mesh::{EdgeTable, Lookups, TunnelSet},
     tls::WorkloadIdentity,
 };
 use tokio::{
@@ -47,9 +47,6 @@ pub use self::{
     probes::{AppProbe, AppProbes},
     state::{MeshOptions, MeshState, WrittenListener},
 };
-
-/// How often open tunnels are checked against the trusted CAs.
-const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The runtime's handle to the mesh. Dropping it closes all of the mesh's connections.
 pub struct Mesh {
@@ -81,7 +78,7 @@ impl Mesh {
         let lookups = Arc::<Lookups>::default();
         saved_lookups::restore(&lookups, state_dir);
         let (state, requests) = MeshState::new(options, identity, Arc::clone(&lookups));
-        metrics::register(registry, Arc::clone(&state.edges));
+        metrics::register(registry, &state);
         let (tunnel_socket, queues) =
             ListenSocket::open("mesh", &state.options.tunnel_address.into(), workers)?;
         worker::spawn_all(workers, queues, &state, inbound::serve);
@@ -168,6 +165,7 @@ impl Mesh {
     /// Stops accepting and lets open connections finish for at most `timeout`.
     pub async fn drain(self, timeout: Duration) {
         drop(self.requests);
+        self.state.server.tunnels().drain();
         let connections = || self.state.connection_count();
         tokio::join!(
             join_all(self.redirect_sockets.into_iter().map(FeederSocket::close)),
@@ -193,13 +191,17 @@ fn open_redirect_sockets(
     }
 }
 
-/// Verifies the open tunnels and takes the snapshots for the traffic report, until it is dropped.
+/// Sweeps the open tunnels and takes the snapshots for the traffic report, until it is dropped.
 async fn monitor(state: Arc<MeshState>) {
-    let mut verify = ticker(VERIFY_INTERVAL);
+    let mut sweep = ticker(TunnelSet::SWEEP_INTERVAL);
     let mut snapshot = ticker(EdgeTable::SNAPSHOT_INTERVAL);
     loop {
         tokio::select! {
-            _ = verify.tick() => inbound::verify_open_tunnels(&state),
+            _ = sweep.tick() => {
+                inbound::verify_open_tunnels(&state);
+                state.server.tunnels().sweep();
+                state.client.sweep();
+            }
             _ = snapshot.tick() => state.edges.take_snapshot(bypass::sample(&state).await),
         }
     }

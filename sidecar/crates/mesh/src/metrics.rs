@@ -1,4 +1,4 @@
-//! Exports the counters of the mesh's edges.
+//! Exports the counters of the mesh's edges and tunnels.
 
 use std::{fmt, sync::Arc};
 
@@ -12,7 +12,9 @@ use prometheus_client::{
     registry::Registry,
 };
 use sidecar_core::telemetry::series::{Labels, MetricValue, encode_family};
-use sidecar_net::mesh::EdgeTable;
+use sidecar_net::mesh::{EdgeTable, TunnelSet};
+
+use super::MeshState;
 
 const LABELS: &[&str] = &["direction", "peer", "service", "port", "protocol", "transport"];
 
@@ -29,11 +31,17 @@ crds::metrics! {
         "Calls that `mesh.allow` and `mesh.open` do not admit; only the callee counts those that Permissive mode served or that a rule with `requests` denied",
         "Before switching to Strict mode, which rejects these calls";
     OPEN_CONNECTIONS: Gauge = "sidecar_mesh_open_connections", LABELS,
-        "Open tunnels and plaintext TCP connections",
+        "Open connections, in tunnels and in plaintext",
         "To find connections that do not pass through the sidecar: `transport` is `Bypassed`";
     DURATION: Histogram = "sidecar_mesh_request_duration_seconds", LABELS,
         "Time from a request's head to the end of its response",
         "To find a slow Service";
+    HANDSHAKES: Counter = "sidecar_mesh_handshakes", &["direction"],
+        "Completed TLS handshakes of tunnels",
+        "If it grows with the traffic, the peers run older sidecars or are short of memory";
+    SHARED_TUNNELS: Gauge = "sidecar_mesh_shared_tunnels", &["direction"],
+        "Open tunnels that can carry many connections",
+        "To size the memory of a pod with many callers";
 }
 
 type Counter = fn(&EdgeStats) -> u64;
@@ -41,8 +49,32 @@ type Counter = fn(&EdgeStats) -> u64;
 #[derive(Debug)]
 struct EdgeCollector(Arc<EdgeTable>);
 
-pub(super) fn register(registry: &mut Registry, edges: Arc<EdgeTable>) {
-    registry.register_collector(Box::new(EdgeCollector(edges)));
+#[derive(Debug)]
+struct TunnelCollector {
+    inbound: Arc<TunnelSet>,
+    outbound: Arc<TunnelSet>,
+}
+
+pub(super) fn register(registry: &mut Registry, state: &MeshState) {
+    registry.register_collector(Box::new(EdgeCollector(Arc::clone(&state.edges))));
+    registry.register_collector(Box::new(TunnelCollector {
+        inbound: Arc::clone(state.server.tunnels()),
+        outbound: Arc::clone(state.client.tunnels()),
+    }));
+}
+
+impl Collector for TunnelCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let labels = ["Inbound", "Outbound"].map(|direction| Labels::from_iter([("direction", direction)]));
+        let sets = [&*self.inbound, &*self.outbound];
+        for (metric, counts) in [
+            (&HANDSHAKES, sets.map(TunnelSet::handshake_count)),
+            (&SHARED_TUNNELS, sets.map(TunnelSet::open_count)),
+        ] {
+            encode_family(&mut encoder, metric, labels.iter().zip(counts.map(MetricValue::Count)))?;
+        }
+        Ok(())
+    }
 }
 
 impl Collector for EdgeCollector {

@@ -68,8 +68,8 @@ pub struct ConnectionPermit {
     /// forward unchanged.
     pub may_pass_through: bool,
     worker_index: usize,
-    _count_guard: ConnectionCountGuard,
-    _permit: OwnedSemaphorePermit,
+    count_guard: ConnectionCountGuard,
+    permit: OwnedSemaphorePermit,
 }
 
 impl Acceptor {
@@ -156,8 +156,8 @@ impl Acceptor {
             hops: None,
             may_pass_through: false,
             worker_index: worker.index(),
-            _count_guard: worker.track_connection(),
-            _permit: permit,
+            count_guard: worker.track_connection(),
+            permit,
         };
         if sender.send(AcceptedConnection { stream, permit: slot }).await.is_err() {
             tracing::debug!("dropping connection because its worker thread has stopped");
@@ -172,6 +172,19 @@ impl Acceptor {
                 Err(_) => return,
             }
         }
+    }
+}
+
+impl ConnectionPermit {
+    /// Returns a permit for a connection inside this one, or `None` at the connection limit.
+    pub fn try_fork(&self) -> Option<Self> {
+        Some(Self {
+            permit: Arc::clone(self.permit.semaphore()).try_acquire_owned().ok()?,
+            hops: self.hops.clone(),
+            may_pass_through: false,
+            worker_index: self.worker_index,
+            count_guard: self.count_guard.clone(),
+        })
     }
 }
 

@@ -44,6 +44,8 @@ pub struct ConnectTarget<'a> {
     pub hops: Option<&'a Arc<HopChain>>,
     /// Set if the server may have to be reached through a mesh tunnel.
     pub tunnel: Option<TunnelRoute<'a>>,
+    /// Whether the connection needs socket options of its own, so that it cannot share a tunnel.
+    pub needs_own_socket: bool,
     /// The source address that a server on this pod's IP sees. Set it only if the pod has the mesh's inbound
     /// rules, because the connection would otherwise go to that address.
     pub as_caller: Option<IpAddr>,
@@ -60,6 +62,7 @@ impl<'a> ConnectTarget<'a> {
             host: None,
             hops: None,
             tunnel: None,
+            needs_own_socket: false,
             as_caller: None,
         }
     }
@@ -111,7 +114,13 @@ pub async fn connect(
             let is_visible_http = route.protocol == EdgeProtocol::Http && target.tls.is_none();
             let protocol = if is_visible_http { TunnelProtocol::Http } else { TunnelProtocol::Opaque };
             let counted_as = (!route.is_health_check).then_some(route.protocol);
-            let call = TunnelCall { port: target.port(), protocol, counted_as, deadline };
+            let call = TunnelCall {
+                port: target.port(),
+                protocol,
+                counted_as,
+                may_share: !target.needs_own_socket,
+                deadline,
+            };
             Box::pin(route.peer.connect(call, connect_directly)).await?
         }
     };
@@ -152,8 +161,13 @@ pub async fn probe_half_open(target: ConnectTarget<'_>, limit: Duration) -> io::
     let connect_directly = || async {
         timeout_at(deadline, connect_any(target, true)).await.map_err(|_| io::ErrorKind::TimedOut)?
     };
-    let call =
-        TunnelCall { port: target.port(), protocol: TunnelProtocol::Probe, counted_as: None, deadline };
+    let call = TunnelCall {
+        port: target.port(),
+        protocol: TunnelProtocol::Probe,
+        counted_as: None,
+        may_share: true,
+        deadline,
+    };
     let socket = match target.tunnel {
         None => connect_directly().await?,
         Some(route) => Box::pin(route.peer.connect(call, connect_directly)).await?,

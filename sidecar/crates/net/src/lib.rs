@@ -7,6 +7,7 @@ pub mod buffer;
 pub mod captured;
 mod connect;
 mod connect_tcp;
+pub mod data_queue;
 mod deadline_timer;
 pub mod dns;
 mod endpoint;

@@ -26,7 +26,7 @@ use tokio_rustls::{client, server};
 
 use super::{
     AsyncTcpStream, Keepalive,
-    mesh::{Caller, PlaintextConnection, Tunnel},
+    mesh::{Caller, PlaintextConnection, Tunnel, TunnelStream},
     options,
     tls::CertificateNames,
     tls_session::TlsSession,
@@ -54,10 +54,11 @@ pub enum Socket {
     Plaintext(Box<PlaintextConnection>),
 }
 
-/// The socket that the kernel knows, which for a tunnel is its TCP connection.
-enum KernelSocket<'a> {
+/// The layer that tracks a connection's state.
+enum Carrier<'a> {
     Tcp(&'a AsyncTcpStream),
     Unix(&'a UnixStream),
+    SharedTunnel(&'a TunnelStream),
 }
 
 impl Stream {
@@ -156,9 +157,8 @@ impl Stream {
             }
         };
         if let Socket::Tunnel(tunnel) = socket {
-            tunnel.session.skip_close_notify();
-        }
-        if let KernelSocket::Tcp(socket) = socket.kernel_socket() {
+            tunnel.reset_on_drop();
+        } else if let Carrier::Tcp(socket) = socket.carrier() {
             socket.reset_on_close();
         }
     }
@@ -205,12 +205,14 @@ impl Socket {
         }
     }
 
-    fn kernel_socket(&self) -> KernelSocket<'_> {
+    fn carrier(&self) -> Carrier<'_> {
         match self {
-            Self::Tcp(stream) => KernelSocket::Tcp(stream),
-            Self::Unix(stream) => KernelSocket::Unix(stream),
-            Self::Tunnel(tunnel) => KernelSocket::Tcp(tunnel.session.transport()),
-            Self::Plaintext(connection) => KernelSocket::Tcp(&connection.socket),
+            Self::Tcp(stream) => Carrier::Tcp(stream),
+            Self::Unix(stream) => Carrier::Unix(stream),
+            Self::Tunnel(tunnel) => {
+                tunnel.as_shared().map_or(Carrier::Tcp(tunnel.socket()), Carrier::SharedTunnel)
+            }
+            Self::Plaintext(connection) => Carrier::Tcp(&connection.socket),
         }
     }
 
@@ -219,9 +221,10 @@ impl Socket {
         if let Some(caller) = self.mesh_caller() {
             return Some(caller.addresses.source);
         }
-        match self.kernel_socket() {
-            KernelSocket::Tcp(stream) => stream.peer_addr().ok(),
-            KernelSocket::Unix(_) => None,
+        match self.carrier() {
+            Carrier::Tcp(stream) => stream.peer_addr().ok(),
+            Carrier::SharedTunnel(stream) => stream.socket().peer_addr().ok(),
+            Carrier::Unix(_) => None,
         }
     }
 
@@ -230,65 +233,73 @@ impl Socket {
         if let Some(caller) = self.mesh_caller() {
             return Some(caller.addresses.destination);
         }
-        match self.kernel_socket() {
-            KernelSocket::Tcp(stream) => stream.local_addr().ok(),
-            KernelSocket::Unix(_) => None,
+        match self.carrier() {
+            Carrier::Tcp(stream) => stream.local_addr().ok(),
+            Carrier::SharedTunnel(stream) => stream.socket().local_addr().ok(),
+            Carrier::Unix(_) => None,
         }
     }
 
     /// Returns `true` if the last write did not fill the send buffer.
     pub fn is_writable(&self) -> bool {
-        match self.kernel_socket() {
-            KernelSocket::Tcp(stream) => stream.is_writable(),
-            KernelSocket::Unix(stream) => stream.writable().now_or_never().is_some(),
+        match self.carrier() {
+            Carrier::Tcp(stream) => stream.is_writable(),
+            Carrier::SharedTunnel(stream) => stream.is_writable(),
+            Carrier::Unix(stream) => stream.writable().now_or_never().is_some(),
         }
     }
 
     /// Waits until the peer closes its write side or the connection fails.
     async fn wait_for_peer_close(&self) {
-        match self.kernel_socket() {
-            KernelSocket::Tcp(stream) => stream.wait_for_peer_close().await,
+        match self.carrier() {
+            Carrier::Tcp(stream) => stream.wait_for_peer_close().await,
+            Carrier::SharedTunnel(stream) => stream.wait_for_peer_close().await,
             // Wait for `PRIORITY` readiness, which is signaled when the peer closes its write side. Its other
             // cause, urgent data, does not occur on Unix sockets.
-            KernelSocket::Unix(stream) => drop(stream.ready(Interest::PRIORITY).await),
+            Carrier::Unix(stream) => drop(stream.ready(Interest::PRIORITY).await),
         }
     }
 
     /// Waits until the connection fails.
     pub async fn wait_for_error(&self) {
-        match self.kernel_socket() {
-            KernelSocket::Tcp(stream) => stream.wait_for_error().await,
-            KernelSocket::Unix(stream) => drop(stream.ready(Interest::ERROR).await),
+        match self.carrier() {
+            Carrier::Tcp(stream) => stream.wait_for_error().await,
+            Carrier::SharedTunnel(stream) => stream.wait_for_error().await,
+            Carrier::Unix(stream) => drop(stream.ready(Interest::ERROR).await),
         }
     }
 
-    /// Returns the number of written bytes that the peer has not acknowledged, or 0 after a reset.
+    /// Returns the number of written bytes that the peer has not acknowledged, or 0 after a reset. A shared
+    /// tunnel has none, because it delivers them however the connection ends.
     pub fn unacked_bytes(&self) -> usize {
-        if self.is_reset() { 0 } else { options::unacked_bytes(self).unwrap_or(0) }
+        let is_shared = matches!(self.carrier(), Carrier::SharedTunnel(_));
+        if is_shared || self.is_reset() { 0 } else { options::unacked_bytes(self).unwrap_or(0) }
     }
 
     /// Returns `true` if the connection was reset.
     pub fn is_reset(&self) -> bool {
-        matches!(self.kernel_socket(), KernelSocket::Tcp(stream) if stream.peer_addr().is_err())
+        match self.carrier() {
+            Carrier::Tcp(stream) => stream.peer_addr().is_err(),
+            Carrier::SharedTunnel(stream) => stream.is_reset(),
+            Carrier::Unix(_) => false,
+        }
     }
 
     /// Enables TCP keepalive to detect a dead peer on an idle connection. This takes four system calls, so it
     /// is meant for long-lived connections. Accepted connections inherit it from the listening socket.
     pub fn enable_keepalive(&self, keepalive: &Keepalive) -> io::Result<()> {
-        match self.kernel_socket() {
-            KernelSocket::Tcp(stream) => keepalive.enable(stream),
-            KernelSocket::Unix(_) => Ok(()),
+        match self.carrier() {
+            Carrier::Tcp(stream) => keepalive.enable(stream),
+            Carrier::Unix(_) | Carrier::SharedTunnel(_) => Ok(()),
         }
     }
 
     /// Sets `TCP_USER_TIMEOUT`, if configured, so that the kernel aborts the connection when sent data stays
     /// unacknowledged.
     pub fn set_user_timeout(&self, keepalive: &Keepalive) -> io::Result<()> {
-        match self.kernel_socket() {
-            KernelSocket::Tcp(stream) if keepalive.user_timeout.is_some() => {
-                keepalive.set_user_timeout(stream)
-            }
-            KernelSocket::Tcp(_) | KernelSocket::Unix(_) => Ok(()),
+        match self.carrier() {
+            Carrier::Tcp(stream) if keepalive.user_timeout.is_some() => keepalive.set_user_timeout(stream),
+            Carrier::Tcp(_) | Carrier::Unix(_) | Carrier::SharedTunnel(_) => Ok(()),
         }
     }
 }
@@ -325,9 +336,10 @@ impl From<server::TlsStream<Socket>> for Stream {
 
 impl AsFd for Socket {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        match self.kernel_socket() {
-            KernelSocket::Tcp(stream) => stream.as_fd(),
-            KernelSocket::Unix(stream) => stream.as_fd(),
+        match self.carrier() {
+            Carrier::Tcp(stream) => stream.as_fd(),
+            Carrier::SharedTunnel(stream) => stream.socket().as_fd(),
+            Carrier::Unix(stream) => stream.as_fd(),
         }
     }
 }

@@ -173,6 +173,13 @@ impl Worker {
 /// Decrements a worker's connection count when dropped.
 pub(super) struct ConnectionCountGuard(Arc<AtomicUsize>);
 
+impl Clone for ConnectionCountGuard {
+    fn clone(&self) -> Self {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(&self.0))
+    }
+}
+
 impl Drop for ConnectionCountGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);

@@ -167,6 +167,7 @@ impl ListenerManager {
     /// to disk.
     pub(super) async fn drain(mut self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
+        let tunnels = self.mesh_state().map(|mesh| Arc::clone(mesh.tunnel_client().tunnels()));
         let [store, proxies] = self.configured.into_listeners();
         let proxies = proxies.chain(self.on_demand.into_listeners());
         let stop_store = async {
@@ -182,6 +183,11 @@ impl ListenerManager {
         );
         if removed.is_err() {
             tracing::debug!("timed out draining a removed listener");
+        }
+        if let Some(tunnels) = tunnels
+            && time::timeout_at(deadline, tunnels.flush()).await.is_err()
+        {
+            tracing::warn!("drain timed out before the mesh's tunnels had delivered their data");
         }
         self.host.workers.shutdown(WORKER_SHUTDOWN_TIMEOUT).await;
     }

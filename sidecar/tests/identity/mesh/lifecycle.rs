@@ -85,7 +85,7 @@ fn killed_sidecar_resets_stream() {
 }
 
 /// Replaces a sidecar's configuration, and waits until it is active.
-fn reload(sidecar: &Sidecar, config: &Value) {
+pub(super) fn reload(sidecar: &Sidecar, config: &Value) {
     let text = config.to_string();
     sidecar.write_config(&text);
     let hash = crds::admin::format_fingerprint(crds::admin::config_fingerprint(text.as_bytes()));

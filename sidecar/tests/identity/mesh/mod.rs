@@ -12,6 +12,7 @@ mod listeners;
 mod pass_through;
 mod protocols;
 mod requests;
+mod sharing;
 mod tunnel;
 mod updates;
 

@@ -64,6 +64,12 @@ impl BufferedStream {
         matches!(&self.transport, Transport::Socket(Stream::Plain(Socket::Tunnel(_))))
     }
 
+    /// Returns the tunnel that carries the connection, even below the application's own TLS.
+    pub(crate) fn tunnel(&self) -> Option<&sidecar_net::mesh::Tunnel> {
+        let Transport::Socket(stream) = &self.transport else { return None };
+        stream.socket().as_tunnel()
+    }
+
     pub(crate) fn from_cached_body(mut body: CachedBodyStream) -> Self {
         let input = body.take_buffer();
         Self { input, ..Self::new(Transport::Cached(Box::new(body))) }

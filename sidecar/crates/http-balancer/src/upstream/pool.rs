@@ -17,7 +17,10 @@ use crds::{config::BackendProtocol, mesh::EdgeProtocol};
 use futures::FutureExt;
 use sidecar_core::balance::{AttemptOutcome, Backend, OpenConnectionGuard};
 use sidecar_net as net;
-use sidecar_net::{HopChain, Keepalive, NegotiatedProtocol, Stream, mesh::Caller};
+use sidecar_net::{
+    HopChain, Keepalive, NegotiatedProtocol, Stream,
+    mesh::{Caller, Tunnel},
+};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{
@@ -50,8 +53,8 @@ const HTTP1_FALLBACK_DURATION: Duration = Duration::from_secs(10);
 /// How long to wait for END_STREAM after a complete response.
 const END_STREAM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long an idle mesh tunnel is kept. The other sidecar never closes one first, and a new one costs a
-/// handshake.
+/// How long an idle connection in a mesh tunnel is kept. The other sidecar never closes one first, and a new one
+/// costs at least a round trip.
 const TUNNEL_KEEP_ALIVE: Duration = Duration::from_secs(60);
 
 /// Listener state shared by all of its pools.
@@ -462,10 +465,13 @@ impl ConnectionPool {
         });
     }
 
-    /// Drops connections that have closed or have been idle for `keep_alive`.
+    /// Drops connections that have closed, have been idle for `keep_alive`, or keep a retired tunnel open.
     pub(crate) fn evict_idle(&self, now: Instant, keep_alive: Duration) {
         let effective = self.effective_keep_alive(keep_alive);
-        self.idle.borrow_mut().retain_mut(|idle| idle.is_reusable(now, effective));
+        self.idle.borrow_mut().retain_mut(|idle| {
+            idle.is_reusable(now, effective)
+                && !idle.connection.stream.tunnel().is_some_and(Tunnel::is_retired)
+        });
         self.http2.evict_idle(now, effective);
         self.retire_plaintext();
         let evict_and_keep = |pool: &Rc<Self>| {

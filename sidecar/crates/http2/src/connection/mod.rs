@@ -271,6 +271,7 @@ enum ShutdownState {
 #[derive(Debug)]
 pub struct Connection {
     is_server: bool,
+    is_eager: bool,
     settings: Settings,
     peer: PeerState,
     streams: StreamTable,
@@ -321,9 +322,16 @@ impl Connection {
         Self::new(false, settings, now)
     }
 
+    /// Creates a client that sends requests without waiting for the server's SETTINGS, which saves a round trip.
+    /// The server must be known to allow [`Settings::max_streams`].
+    pub fn eager_client(settings: Settings, now: Instant) -> Self {
+        Self { is_eager: true, ..Self::client(settings, now) }
+    }
+
     fn new(is_server: bool, settings: Settings, start: Instant) -> Self {
         let mut connection = Self {
             is_server,
+            is_eager: false,
             settings,
             peer: PeerState {
                 awaiting_settings: true,
@@ -434,6 +442,11 @@ impl Connection {
         self.has_pending_events |= self.send_flow.has_queued_streams();
     }
 
+    /// Frees the output buffer's spare capacity, for a connection whose streams are open but idle.
+    pub fn shrink_output(&mut self) {
+        self.output.shrink_to_fit();
+    }
+
     fn unsent_len(&self) -> usize {
         self.output.len() - self.output_offset
     }
@@ -477,7 +490,7 @@ impl Connection {
 
     /// Returns the effective limit on concurrent streams, or 0 until the peer's SETTINGS have arrived.
     pub fn max_streams(&self) -> usize {
-        if self.peer.awaiting_settings {
+        if self.peer.awaiting_settings && !self.is_eager {
             0
         } else {
             self.settings.max_streams.min(self.peer.max_streams) as usize

@@ -14,7 +14,7 @@ use sidecar_core::balance::{
 };
 use sidecar_net as net;
 use sidecar_net::{
-    HopChain, Stream,
+    HopChain, Keepalive, Stream,
     mesh::{CallAddresses, CallOutcome},
     postgres::send_ssl_request,
     proxy_protocol::{self, ProxiedAddresses},
@@ -376,7 +376,8 @@ async fn connect_backend(
 ) -> io::Result<(Stream, Option<u8>)> {
     let deadline = Instant::now() + settings.connect_timeout;
     let caller = mesh_call.and_then(|call| call.source_for(&backend.address));
-    let target = backend.target_with_hops(EdgeProtocol::Tcp, hops).on_behalf_of(caller);
+    let mut target = backend.target_with_hops(EdgeProtocol::Tcp, hops).on_behalf_of(caller);
+    target.needs_own_socket = settings.keepalive != Keepalive::default();
     let mut stream = net::connect(target, &[], preface, settings.connect_timeout).await?;
     stream.socket().set_user_timeout(&settings.keepalive)?;
     if !requests_tls {

@@ -1,8 +1,14 @@
 //! The ways in which an inbound connection reaches the application.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{
+    cell::RefCell,
+    io,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
 use crds::{config::MeshProtocol, units::Address};
+use futures::future::{FutureExt, LocalBoxFuture, Shared};
 use sidecar_net::{
     AcceptedConnection, ConnectTarget, ConnectionPermit, Socket, Stream, mesh::CallAddresses, probe_half_open,
 };
@@ -13,6 +19,8 @@ use crate::{MeshState, WrittenListener, handles::ListenerKey};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for a caller that has to speak first.
 pub(super) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the connections of a burst share one successful probe.
+const PROBE_LIFETIME: Duration = Duration::from_millis(20);
 
 /// A caller's connection and the sidecar's connection to the application.
 pub(super) type Connections = (Socket, Stream, ConnectionPermit);
@@ -59,6 +67,23 @@ pub(super) async fn connect(addresses: &CallAddresses) -> io::Result<Stream> {
 
 pub(super) async fn is_listening(address: SocketAddr) -> bool {
     probe_half_open(ConnectTarget::new(&address.into(), None), CONNECT_TIMEOUT).await.is_ok()
+}
+
+/// Like [`is_listening`], but joins a recent probe. If the application has stopped since, the HTTP listener reports
+/// the request as unprocessed.
+pub(super) async fn was_just_listening(address: SocketAddr) -> bool {
+    type Probe = Shared<LocalBoxFuture<'static, bool>>;
+    thread_local! {
+        static LATEST: RefCell<Option<(SocketAddr, Instant, Probe)>> = const { RefCell::new(None) };
+    }
+    let probe = LATEST.with_borrow_mut(|latest| {
+        latest.take_if(|(probed, started, probe)| {
+            *probed != address || started.elapsed() > PROBE_LIFETIME || probe.peek() == Some(&false)
+        });
+        let start = || (address, Instant::now(), is_listening(address).boxed_local().shared());
+        latest.get_or_insert_with(start).2.clone()
+    });
+    probe.await
 }
 
 /// Passes a connection to the mesh's HTTP listener, which counts each request. If the listener cannot take it,

@@ -15,22 +15,22 @@ use sidecar_net::{
 use tokio::time::timeout;
 
 use super::{
-    application::{self, Connections, Delivery, FIRST_BYTES_TIMEOUT},
+    Opened,
+    application::{self, Delivery, FIRST_BYTES_TIMEOUT},
     tunnel,
 };
 use crate::MeshState;
 
-/// Returns both connections if their bytes must be relayed.
 pub(super) async fn open(
     state: &MeshState,
     client: AsyncTcpStream,
     addresses: CallAddresses,
     mut permit: ConnectionPermit,
-) -> io::Result<Option<Connections>> {
+) -> io::Result<Option<Opened>> {
     let (opening, server) = wait_for_opening(state, &client, &addresses).await?;
     if opening == Some(Opening::Tunnel) {
         drop(server);
-        return tunnel::open(state, state.server.accept(client, addresses, true).await?, permit).await;
+        return tunnel::accept(state, client, addresses, true, permit).await;
     }
     let admission = state.server.plaintext_admission(&addresses);
     if admission == Admission::Nothing {
@@ -76,7 +76,7 @@ pub(super) async fn open(
     client.caller().record_connection(server.is_err());
     let client = Socket::Plaintext(client);
     match server {
-        Ok(server) => Ok(Some((client, server, permit))),
+        Ok(server) => Ok(Some(Opened::Relay((client, server, permit)))),
         Err(error) => {
             tracing::debug!(address = %addresses.destination, %error, "failed to connect to the application");
             Stream::from(client).reset_on_drop();

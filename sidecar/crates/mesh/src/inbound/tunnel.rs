@@ -4,16 +4,34 @@ use std::{io, sync::Arc};
 
 use crds::mesh::EdgeProtocol;
 use sidecar_net::{
-    AcceptedConnection, ConnectionPermit, Socket, Stream,
+    AcceptedConnection, AsyncTcpStream, ConnectionPermit, Socket, Stream,
     mesh::{
-        Admission, CallOutcome, Caller, TunnelHeader, TunnelProtocol, TunnelReply, TunnelRequest,
-        carries_http, may_start_request,
+        AcceptedTunnel, Admission, CallAddresses, CallOutcome, Caller, TunnelHeader, TunnelProtocol,
+        TunnelReply, TunnelRequest, carries_http, may_start_request,
     },
 };
 use tokio::time::timeout;
 
-use super::application::{self, Connections, Delivery, FIRST_BYTES_TIMEOUT, is_listening, serve_http};
+use super::{
+    Opened,
+    application::{
+        self, Connections, Delivery, FIRST_BYTES_TIMEOUT, is_listening, serve_http, was_just_listening,
+    },
+};
 use crate::{MeshState, WrittenListener, handles::ListenerKey};
+
+pub(super) async fn accept(
+    state: &MeshState,
+    socket: AsyncTcpStream,
+    addresses: CallAddresses,
+    is_redirected: bool,
+    permit: ConnectionPermit,
+) -> io::Result<Option<Opened>> {
+    Ok(match state.server.accept(socket, addresses, is_redirected).await? {
+        AcceptedTunnel::Shared(tunnel) => Some(Opened::SharedTunnel(tunnel, permit)),
+        AcceptedTunnel::Dedicated(request) => open(state, request, permit).await?.map(Opened::Relay),
+    })
+}
 
 /// Answers a request. Returns both connections if their bytes must be relayed.
 pub(super) async fn open(
@@ -60,7 +78,7 @@ pub(super) async fn open(
             return Ok(None);
         }
         Delivery::Http => {
-            if is_listening(address).await
+            if was_just_listening(address).await
                 && state.handles.get(&ListenerKey::Inbound(address)).await.is_some()
             {
                 let mut tunnel = request.accept(Arc::clone(&caller)).await?;

@@ -39,7 +39,7 @@ pub struct Caller {
 
 #[derive(Debug)]
 pub(super) enum CallerKind {
-    Tunnel(CallerIdentity),
+    Tunnel { identity: Arc<CallerIdentity>, is_health_check: bool },
     Plaintext(Weak<AsyncTcpStream>),
 }
 
@@ -48,7 +48,6 @@ pub(super) struct CallerIdentity {
     pub(super) account: Account,
     pub(super) credentials: PresentedCredentials,
     client_id: Box<str>,
-    is_health_check: bool,
 }
 
 /// Both ends of an inbound connection, as they would be without the mesh.
@@ -79,12 +78,11 @@ struct CallerLimits {
 }
 
 impl CallerIdentity {
-    pub(super) fn new(account: &Account, chain: &[CertificateDer<'static>], is_health_check: bool) -> Self {
+    pub(super) fn new(account: &Account, chain: &[CertificateDer<'static>]) -> Self {
         Self {
             client_id: spiffe_id(&account.trust_domain, &account.namespace, &account.name).into(),
             account: account.clone(),
             credentials: PresentedCredentials::new(Some(chain)),
-            is_health_check,
         }
     }
 }
@@ -118,9 +116,9 @@ impl Caller {
         })
     }
 
-    pub(super) fn identity(&self) -> Option<&CallerIdentity> {
+    pub(super) fn identity(&self) -> Option<&Arc<CallerIdentity>> {
         match &self.kind {
-            CallerKind::Tunnel(identity) => Some(identity),
+            CallerKind::Tunnel { identity, .. } => Some(identity),
             CallerKind::Plaintext(_) => None,
         }
     }
@@ -170,7 +168,7 @@ impl Caller {
     /// Logs, with a rate limit, that the rules do not let the caller do `action`.
     pub fn log_denial(&self, action: fmt::Arguments<'_>, is_rejected: bool) {
         // Every pod of a policy checks the backends of its listeners, including those that it never calls.
-        if self.identity().is_some_and(|identity| identity.is_health_check) {
+        if matches!(self.kind, CallerKind::Tunnel { is_health_check: true, .. }) {
             return;
         }
         let port = self.addresses.destination.port();
@@ -224,7 +222,7 @@ impl Caller {
     pub(super) fn revoke(&self) {
         self.is_revoked.store(true, Ordering::Release);
         match &self.kind {
-            CallerKind::Tunnel(_) => self.reader.wake(),
+            CallerKind::Tunnel { .. } => self.reader.wake(),
             // Spliced data never passes through this process, so the kernel has to stop it.
             CallerKind::Plaintext(socket) => socket.upgrade().iter().for_each(|socket| socket.abort()),
         }

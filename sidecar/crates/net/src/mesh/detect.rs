@@ -41,7 +41,7 @@ pub async fn is_http_once_either_speaks(client: &AsyncTcpStream, server: &mut So
     let is_http2_server = async {
         match server {
             Socket::Tcp(server) => peek(server, is_settings_frame).await.unwrap_or(false),
-            Socket::Tunnel(tunnel) => tunnel.session.peek().await.is_ok_and(is_settings_frame),
+            Socket::Tunnel(tunnel) => tunnel.peek(is_settings_frame).await.unwrap_or(false),
             Socket::Plaintext(_) => false,
             Socket::Unix(server) => {
                 drop(server.readable().await);

@@ -1,12 +1,19 @@
-//! The messages that open a tunnel. The header is a PROXY protocol v2 header with custom TLVs.
+//! The messages that open a connection in a tunnel. A shared tunnel has a CONNECT request and its response. A
+//! dedicated one has a PROXY protocol v2 header with custom TLVs, and one byte.
 
 use std::{
     io,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
+use http2::{Connection, DecodedHead, HeaderField, HeaderWriter, PseudoHeaders, StreamId};
 use ppp::v2;
 use tokio::io::{AsyncRead, AsyncReadExt};
+
+const SERVICE_FIELD: &[u8] = b"service";
+const PROTOCOL_FIELD: &[u8] = b"protocol";
+const POD_UID_FIELD: &[u8] = b"pod-uid";
+const HEALTH_CHECK_FIELD: &[u8] = b"health-check";
 
 // The PROXY protocol reserves the types 0xE0 to 0xEF for applications.
 const SERVICE_TLV: u8 = 0xE0;
@@ -46,14 +53,76 @@ pub enum TunnelProtocol {
 /// The server's answer to a header. Unless it is `Accepted`, nothing has reached the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TunnelReply {
-    Accepted = 0,
-    Denied = 1,
-    ApplicationDown = 2,
+    Accepted,
+    Denied,
+    ApplicationDown,
     /// The address now belongs to another pod.
-    WrongPod = 3,
+    WrongPod,
+    /// The sidecar has no room for another connection.
+    Overloaded,
 }
 
 impl TunnelHeader {
+    fn for_port(port: u16) -> Self {
+        Self {
+            port,
+            protocol: TunnelProtocol::Opaque,
+            service: String::new(),
+            pod_uid: None,
+            is_health_check: false,
+        }
+    }
+
+    pub(super) fn send_request(&self, connection: &mut Connection, ip: IpAddr) -> Option<StreamId> {
+        let authority = SocketAddr::new(ip, self.port).to_string();
+        let pseudo = PseudoHeaders {
+            method: b"CONNECT",
+            scheme: b"",
+            authority: authority.as_bytes(),
+            path: b"",
+            protocol: b"",
+            never_indexed: false,
+        };
+        let protocol = match self.protocol {
+            TunnelProtocol::Opaque => None,
+            TunnelProtocol::Http => Some("http"),
+            TunnelProtocol::Probe => Some("probe"),
+        };
+        let fields = [
+            (SERVICE_FIELD, Some(&*self.service)),
+            (PROTOCOL_FIELD, protocol),
+            (POD_UID_FIELD, self.pod_uid.as_deref()),
+            (HEALTH_CHECK_FIELD, self.is_health_check.then_some("true")),
+        ];
+        let write_fields = |writer: &mut HeaderWriter<'_>| {
+            for (name, value) in fields {
+                if let Some(value) = value {
+                    writer.add(HeaderField::new(name, value.as_bytes()));
+                }
+            }
+        };
+        connection.send_request(&pseudo, write_fields, false)
+    }
+
+    /// Parses a CONNECT request. Its IP address and unknown fields are ignored.
+    pub(super) fn from_request(head: &DecodedHead) -> io::Result<Self> {
+        let address = str::from_utf8(head.authority()).ok().and_then(|text| text.parse::<SocketAddr>().ok());
+        let address = address.filter(|_| head.method() == b"CONNECT" && !head.is_too_large());
+        let mut parsed =
+            Self::for_port(address.ok_or_else(|| malformed("it is not CONNECT IP:PORT"))?.port());
+        for field in head.fields() {
+            match (field.name, field.value) {
+                (SERVICE_FIELD, value) => parsed.service = parse_name(value)?,
+                (POD_UID_FIELD, value) => parsed.pod_uid = Some(parse_name(value)?),
+                (PROTOCOL_FIELD, b"http") => parsed.protocol = TunnelProtocol::Http,
+                (PROTOCOL_FIELD, b"probe") => parsed.protocol = TunnelProtocol::Probe,
+                (HEALTH_CHECK_FIELD, b"true") => parsed.is_health_check = true,
+                _ => {}
+            }
+        }
+        Ok(parsed)
+    }
+
     pub fn encode(&self) -> io::Result<Vec<u8>> {
         // The server takes both IP addresses from the socket, where they cannot be forged.
         let address = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
@@ -95,13 +164,7 @@ impl TunnelHeader {
             v2::Addresses::IPv6(addresses) => addresses.destination_port,
             v2::Addresses::Unspecified | v2::Addresses::Unix(_) => return Err(malformed("it has no port")),
         };
-        let mut parsed = Self {
-            port,
-            protocol: TunnelProtocol::Opaque,
-            service: String::new(),
-            pod_uid: None,
-            is_health_check: false,
-        };
+        let mut parsed = Self::for_port(port);
         for tlv in header.tlvs() {
             let tlv = tlv.map_err(malformed)?;
             match (tlv.kind, &*tlv.value) {
@@ -122,9 +185,35 @@ impl TunnelHeader {
 }
 
 impl TunnelReply {
+    const ALL: [Self; 5] =
+        [Self::Accepted, Self::Denied, Self::ApplicationDown, Self::WrongPod, Self::Overloaded];
+
+    pub(super) fn byte(self) -> u8 {
+        match self {
+            Self::Accepted => 0,
+            Self::Denied => 1,
+            // An older client would take a new value for a failed handshake, and might fall back to plaintext.
+            Self::ApplicationDown | Self::Overloaded => 2,
+            Self::WrongPod => 3,
+        }
+    }
+
     pub(super) fn from_byte(byte: u8) -> Option<Self> {
-        let replies = [Self::Accepted, Self::Denied, Self::ApplicationDown, Self::WrongPod];
-        replies.into_iter().find(|reply| *reply as u8 == byte)
+        Self::ALL.into_iter().find(|reply| reply.byte() == byte)
+    }
+
+    pub(super) fn status(self) -> u16 {
+        match self {
+            Self::Accepted => 200,
+            Self::Denied => 403,
+            Self::WrongPod => 421,
+            Self::ApplicationDown => 502,
+            Self::Overloaded => 503,
+        }
+    }
+
+    pub(super) fn from_status(status: u16) -> Self {
+        Self::ALL.into_iter().find(|reply| reply.status() == status).unwrap_or(Self::ApplicationDown)
     }
 }
 

@@ -3,19 +3,22 @@
 //! Unlike [`detect`](super::detect), this has no timeout that a caller could wait out. An incomplete first line
 //! is passed on to the application, which cannot act on it as HTTP, so no other protocol is delayed.
 
-use std::io;
+use std::{future::poll_fn, io, pin::Pin};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 
 use super::{
     Tunnel,
     detect::{Detection, classify, is_settings_frame, peek},
     header_scan::ClientIdScan,
 };
-use crate::{Socket, Stream};
+use crate::{
+    Socket, Stream,
+    buffer::{Buffer, SMALL_BUFFER_SIZE},
+};
 
 /// The size of a TLS record, so that a first message is not split.
-const MAX_FIRST_LINE_LEN: usize = 16 * 1024;
+const MAX_FIRST_LINE_LEN: usize = SMALL_BUFFER_SIZE;
 
 enum Content {
     Http,
@@ -29,13 +32,13 @@ enum Content {
 /// `application` must be dropped. Otherwise, both are ready to be relayed. Returns `None` if the caller has left
 /// without a word, as a sidecar does when its silent client turns out to speak HTTP.
 pub async fn carries_http(tunnel: &mut Tunnel, application: &mut Stream) -> io::Result<Option<bool>> {
-    let mut received = Vec::with_capacity(MAX_FIRST_LINE_LEN);
+    let mut received = Vec::new();
     let mut forwarded = 0;
     let content = loop {
         let server = application.as_tcp().ok_or(io::ErrorKind::Unsupported)?;
         let count = tokio::select! {
             biased;
-            count = tunnel.read_buf(&mut received) => count?,
+            count = read_more(tunnel, &mut received) => count?,
             is_http2 = peek(server, is_settings_frame) => {
                 break if is_http2? { Content::Http } else { Content::Opaque };
             }
@@ -60,9 +63,21 @@ pub async fn carries_http(tunnel: &mut Tunnel, application: &mut Stream) -> io::
     Ok(Some(is_http))
 }
 
+/// Appends to a first line, and holds no buffer while the caller is silent.
+async fn read_more(tunnel: &mut Tunnel, received: &mut Vec<u8>) -> io::Result<usize> {
+    poll_fn(|context| {
+        let mut buffer = Buffer::acquire(MAX_FIRST_LINE_LEN);
+        let mut spare = ReadBuf::new(&mut buffer.spare_mut()[received.len()..]);
+        let read = Pin::new(&mut *tunnel).poll_read(context, &mut spare);
+        received.extend_from_slice(spare.filled());
+        read.map_ok(|()| spare.filled().len())
+    })
+    .await
+}
+
 /// Waits for a tunnel's first bytes, and returns `false` if they cannot be a request.
 pub async fn may_start_request(tunnel: &mut Tunnel) -> io::Result<bool> {
-    tunnel.session.peek().await.map(may_be_http)
+    tunnel.peek(may_be_http).await
 }
 
 /// Prepares to relay the rest of a client's HTTP connection unparsed, starting with the bytes in `buffered`.

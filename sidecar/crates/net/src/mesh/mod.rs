@@ -1,8 +1,9 @@
 //! The mesh's tunnels between sidecars, and the counters of the traffic in them.
 //!
-//! A tunnel is a TLS 1.3 connection with both workload identities. The client sends a [`TunnelHeader`], the
-//! server answers with one [`TunnelReply`] byte, and the application's own protocol follows. An open tunnel is
-//! a [`Socket`](crate::Socket), so everything that works over TCP works inside it.
+//! A tunnel is a TLS 1.3 connection with both workload identities. It is either [shared] by many of the
+//! application's connections, or dedicated to one. For each connection, the client sends a [`TunnelHeader`], the
+//! server answers with a [`TunnelReply`], and the application's own protocol follows. The result is a
+//! [`Socket`](crate::Socket), so everything that works over TCP works inside it.
 
 mod access;
 mod address_peers;
@@ -10,6 +11,7 @@ mod caller;
 mod client;
 mod denial_log;
 pub mod detect;
+mod dial;
 mod edges;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -20,7 +22,9 @@ mod lookups;
 mod peer;
 mod plaintext;
 mod plan;
+mod pool;
 mod server;
+mod shared;
 pub mod sniff;
 mod tunnel;
 
@@ -36,10 +40,15 @@ pub(crate) use peer::TunnelCall;
 pub use peer::{TunnelPeer, TunnelRoute, is_denial};
 pub use plaintext::PlaintextConnection;
 pub use plan::TunnelTarget;
-pub use server::{TunnelRequest, TunnelServer};
+pub use server::{AcceptedTunnel, InboundTunnel, TunnelRequest, TunnelServer};
+pub use shared::TunnelSet;
+pub(crate) use shared::TunnelStream;
 pub use tunnel::Tunnel;
 
-/// The ALPN protocol of a tunnel. It keeps tunnels apart from listeners that use the same identities.
-const ALPN: &[&[u8]] = &[b"sidecar-mesh/1"];
-/// The ALPN protocol of a tunnel to the application's own port.
-const SAME_PORT_ALPN: &[&[u8]] = &[b"sidecar-mesh/2"];
+/// The ALPN protocol of a dedicated tunnel to the sidecar's port. ALPN keeps tunnels apart from listeners that use
+/// the same identities.
+const SIDECAR_PORT_ALPN: &[u8] = b"sidecar-mesh/1";
+/// The ALPN protocol of a dedicated tunnel to the application's own port.
+const SAME_PORT_ALPN: &[u8] = b"sidecar-mesh/2";
+/// The ALPN protocol of a shared tunnel, on either port.
+const SHARED_ALPN: &[u8] = b"sidecar-mesh/3";

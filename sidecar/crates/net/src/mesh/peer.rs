@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::{
     CallOutcome, EdgeCounters, OpenEdgeGuard, Tunnel, TunnelClient, TunnelHeader, TunnelProtocol,
     TunnelReply, TunnelTarget,
-    client::{AnsweredTunnel, TunnelFailure},
+    dial::{AnsweredTunnel, DialRequest, TunnelFailure},
     plan::{ConnectAction, ConnectPlan, TunnelPlan, TunnelPort},
 };
 use crate::{
@@ -75,6 +75,7 @@ pub(crate) struct TunnelCall {
     pub(crate) protocol: TunnelProtocol,
     /// How the connection's traffic is counted, or `None` for a health check.
     pub(crate) counted_as: Option<EdgeProtocol>,
+    pub(crate) may_share: bool,
     pub(crate) deadline: Instant,
 }
 
@@ -166,6 +167,7 @@ impl TunnelPeer {
             port: address.port(),
             protocol: if is_http { TunnelProtocol::Http } else { TunnelProtocol::Opaque },
             counted_as: Some(EdgeProtocol::Tcp),
+            may_share: true,
             deadline: Instant::now() + limit,
         };
         let connect_directly = || async {
@@ -289,7 +291,13 @@ impl TunnelPeer {
             let (peer, plan) = (Arc::clone(self), plan.clone());
             let deadline = now + BACKGROUND_RETRY_TIMEOUT;
             let port = if plan.port == TunnelPort::Application { self.target.address.port() } else { 0 };
-            let call = TunnelCall { port, protocol: TunnelProtocol::Probe, counted_as: None, deadline };
+            let call = TunnelCall {
+                port,
+                protocol: TunnelProtocol::Probe,
+                counted_as: None,
+                may_share: port != 0,
+                deadline,
+            };
             tokio::spawn(async move { drop(peer.open_tunnel(call, &plan, false).await) });
         }
         Some(*reason)
@@ -337,7 +345,17 @@ impl TunnelPeer {
             _ => plan.port,
         };
         let plan = TunnelPlan { port: first_port, ..plan.clone() };
-        let answered = self.client.open(address.ip(), &plan, &header, call.deadline, gives_up_early).await;
+        // Leave half of the time for a plaintext connection.
+        let reserved = gives_up_early.then(|| call.deadline.saturating_duration_since(Instant::now()) / 2);
+        let request = DialRequest {
+            ip: address.ip(),
+            plan: &plan,
+            header: &header,
+            deadline: call.deadline - reserved.unwrap_or_default(),
+            gives_up_early,
+            may_share: call.may_share && !plan.is_cluster_ip,
+        };
+        let answered = self.client.pool.open(request).await;
         if call.port == address.port() {
             let denial = answered.as_ref().ok().filter(|answered| answered.reply == TunnelReply::Denied);
             self.denied_by.store(denial.map(|denial| Arc::new(denial.server.to_string())));
@@ -352,13 +370,13 @@ impl TunnelPeer {
     }
 
     fn establish(&self, call: TunnelCall, answered: AnsweredTunnel) -> io::Result<Socket> {
-        let AnsweredTunnel { session, server, reply, .. } = answered;
+        let AnsweredTunnel { transport, server, reply, .. } = answered;
         let port = call.port;
         let edge = self.switch_edge(call, EdgeTransport::Tls, server.to_string());
         let (kind, message) = match reply {
             TunnelReply::Accepted => {
                 let open = edge.as_ref().map(EdgeCounters::track_connection);
-                return Ok(Socket::Tunnel(Tunnel::new(session, None, open)));
+                return Ok(Socket::Tunnel(Tunnel::new(transport, None, open)));
             }
             TunnelReply::Denied => {
                 let local = self.client.account().map(|account| account.to_string()).unwrap_or_default();
@@ -374,6 +392,10 @@ impl TunnelPeer {
             TunnelReply::ApplicationDown => (
                 io::ErrorKind::ConnectionRefused,
                 format!("connection refused: the application does not listen on port {port} of its pod IP"),
+            ),
+            TunnelReply::Overloaded => (
+                io::ErrorKind::ResourceBusy,
+                format!("the sidecar of {server} is overloaded; raise its memory limit or add replicas"),
             ),
             TunnelReply::WrongPod => {
                 (io::ErrorKind::HostUnreachable, "the address now belongs to another pod".to_owned())

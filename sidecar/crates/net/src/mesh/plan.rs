@@ -65,6 +65,8 @@ pub(super) struct TunnelPlan {
     pub(super) pod_uid: Option<Arc<str>>,
     /// Whether the destination may be outside the cluster, so that even Strict mode falls back to plaintext.
     pub(super) is_optional: bool,
+    /// Whether kube-proxy picks the pod, so that a shared tunnel would send all connections to the same one.
+    pub(super) is_cluster_ip: bool,
 }
 
 /// The port to which a tunnel is opened.
@@ -154,6 +156,7 @@ impl PlanInput<'_> {
             server: (self.is_answer_current || !self.is_by_address()).then_some(account),
             pod_uid: Some(pod.uid.as_str().into()),
             is_optional: false,
+            is_cluster_ip: false,
         })
     }
 
@@ -169,6 +172,7 @@ impl PlanInput<'_> {
             server: namespace.map(AccountPattern::for_namespace),
             pod_uid: self.target.pod_uid.clone(),
             is_optional: !self.is_member,
+            is_cluster_ip: false,
         })
     }
 
@@ -193,6 +197,7 @@ fn through_cluster_ip(namespace: &str) -> ConnectAction {
         server: Some(AccountPattern::for_namespace(namespace)),
         pod_uid: None,
         is_optional: false,
+        is_cluster_ip: true,
     })
 }
 

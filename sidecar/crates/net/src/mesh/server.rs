@@ -6,14 +6,20 @@ use crds::{
     config::MeshAccess,
     mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport},
 };
-use tokio::{io::AsyncWriteExt, time::timeout};
+use tokio::{
+    io::AsyncWriteExt,
+    time::{Instant, timeout},
+};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    ALPN, Admission, CallAddresses, CallOutcome, Caller, EdgeTable, LocalPod, PlaintextConnection,
-    SAME_PORT_ALPN, Tunnel, TunnelHeader, TunnelProtocol, TunnelReply,
+    Admission, CallAddresses, CallOutcome, Caller, EdgeTable, LocalPod, PlaintextConnection, SAME_PORT_ALPN,
+    SHARED_ALPN, SIDECAR_PORT_ALPN, Tunnel, TunnelHeader, TunnelProtocol, TunnelReply,
     access::{AccessControl, log_rejected_plaintext},
     caller::{CallerIdentity, CallerKind},
+    shared::{Handshake, TunnelDriver, TunnelSet},
+    sniff::wait_until_readable,
+    tunnel::TunnelTransport,
 };
 use crate::{
     AsyncTcpStream, Socket,
@@ -31,21 +37,47 @@ pub struct TunnelServer {
     same_port_tls: MutualTls,
     access: AccessControl,
     edges: Arc<EdgeTable>,
+    tunnels: Arc<TunnelSet>,
 }
 
-/// A tunnel whose authenticated client waits for the reply.
+/// A tunnel whose client has authenticated.
+pub enum AcceptedTunnel {
+    Shared(InboundTunnel),
+    Dedicated(TunnelRequest),
+}
+
+/// A shared tunnel to this pod.
+pub struct InboundTunnel {
+    driver: Box<TunnelDriver>,
+    origin: TunnelOrigin,
+}
+
+/// The facts that all requests of a tunnel have in common.
+struct TunnelOrigin {
+    identity: Arc<CallerIdentity>,
+    addresses: CallAddresses,
+    is_redirected: bool,
+}
+
+/// A connection whose authenticated client waits for the reply.
 pub struct TunnelRequest {
     pub header: TunnelHeader,
     pub addresses: CallAddresses,
-    account: Account,
-    session: TlsSession<AsyncTcpStream>,
+    identity: Arc<CallerIdentity>,
+    transport: TunnelTransport,
 }
 
 impl TunnelServer {
     pub fn new(identity: WorkloadIdentity, pod: LocalPod, edges: Arc<EdgeTable>) -> Self {
-        let tls = MutualTls::new(identity.clone(), TrustedPeers::AnyAccount, ALPN);
-        let same_port_tls = MutualTls::new(identity.clone(), TrustedPeers::AnyAccount, SAME_PORT_ALPN);
-        Self { access: AccessControl::new(identity.clone(), pod), identity, tls, same_port_tls, edges }
+        let [tls, same_port_tls] = [SIDECAR_PORT_ALPN, SAME_PORT_ALPN].map(|dedicated| {
+            MutualTls::new(identity.clone(), TrustedPeers::AnyAccount, &[SHARED_ALPN, dedicated])
+        });
+        let access = AccessControl::new(identity.clone(), pod);
+        Self { access, identity, tls, same_port_tls, edges, tunnels: Arc::default() }
+    }
+
+    pub fn tunnels(&self) -> &Arc<TunnelSet> {
+        &self.tunnels
     }
 
     /// Returns the account that this pod runs as, or `None` while it has no identity.
@@ -71,29 +103,17 @@ impl TunnelServer {
         }
     }
 
-    /// Performs the handshake and reads the header. A tunnel that `is_redirected` leads only to the port that
-    /// it was sent to, because that is the one that NetworkPolicies have checked.
+    /// Authenticates a tunnel's client. A tunnel that `is_redirected` leads only to the port that it was sent to,
+    /// because that is the one that NetworkPolicies have checked.
     pub async fn accept(
         &self,
         socket: AsyncTcpStream,
-        mut addresses: CallAddresses,
+        addresses: CallAddresses,
         is_redirected: bool,
-    ) -> io::Result<TunnelRequest> {
+    ) -> io::Result<AcceptedTunnel> {
         let open = async {
-            let tls = if is_redirected { &self.same_port_tls } else { &self.tls };
-            let acceptor = TlsAcceptor::from(tls.server_config().map_err(io::Error::other)?);
-            let stream = acceptor.accept(socket).await.map_err(explain_handshake_error)?;
-            let mut session = TlsSession::new(stream.into());
-            let account = session.peer_certificates().first().and_then(Account::from_certificate);
-            let account = account.filter(|_| session.alpn().is_some()).ok_or_else(|| {
-                io::Error::new(io::ErrorKind::InvalidData, "the client did not ask for a mesh tunnel (ALPN)")
-            })?;
-            let mut header = TunnelHeader::read(&mut session).await?;
-            if is_redirected && (header.port, header.protocol) != (0, TunnelProtocol::Probe) {
-                header.port = addresses.destination.port();
-            }
-            addresses.destination.set_port(header.port);
-            Ok(TunnelRequest { header, addresses, account, session })
+            wait_until_readable(&socket).await?;
+            Box::pin(self.handshake(socket, addresses, is_redirected)).await
         };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| {
             let message = format!("the client sent no handshake or header within {OPEN_TIMEOUT:?}");
@@ -101,8 +121,51 @@ impl TunnelServer {
         })?
     }
 
+    async fn handshake(
+        &self,
+        socket: AsyncTcpStream,
+        addresses: CallAddresses,
+        is_redirected: bool,
+    ) -> io::Result<AcceptedTunnel> {
+        let credentials = self.identity.current();
+        let tls = if is_redirected { &self.same_port_tls } else { &self.tls };
+        let acceptor = TlsAcceptor::from(tls.server_config().map_err(io::Error::other)?);
+        let started = Instant::now();
+        let stream = acceptor.accept(socket).await.map_err(explain_handshake_error)?;
+        let (_, tls) = stream.get_ref();
+        let handshake = Handshake::new(tls, credentials, started.elapsed())?;
+        self.tunnels.count_handshake();
+        let identity =
+            Arc::new(CallerIdentity::new(&handshake.peer, tls.peer_certificates().unwrap_or_default()));
+        let origin = TunnelOrigin { identity, addresses, is_redirected };
+        if tls.alpn_protocol() == Some(SHARED_ALPN) {
+            let (socket, tls) = stream.into_inner();
+            let driver = TunnelDriver::new(socket, tls.into(), handshake, &self.tunnels)?;
+            return Ok(AcceptedTunnel::Shared(InboundTunnel { driver, origin }));
+        }
+        let mut session = Box::new(TlsSession::new(stream.into()));
+        let header = TunnelHeader::read(&mut session).await?;
+        Ok(AcceptedTunnel::Dedicated(origin.request(header, TunnelTransport::Dedicated(session))))
+    }
+
+    /// Runs a shared tunnel until it closes, and passes each of its requests to `handle`.
+    pub async fn serve(
+        &self,
+        tunnel: InboundTunnel,
+        mut handle: impl FnMut(TunnelRequest),
+    ) -> io::Result<()> {
+        let InboundTunnel { driver, origin } = tunnel;
+        let tunnel = Arc::clone(driver.tunnel());
+        let accept = |stream, header| match tunnel.handshake.is_current(&self.identity) {
+            true => handle(origin.request(header, TunnelTransport::Shared(stream))),
+            // Dropping the stream refuses it, and the client tries again after a new handshake.
+            false => tunnel.retire(),
+        };
+        driver.run(accept).await
+    }
+
     pub fn tunnel_admission(&self, request: &TunnelRequest) -> Admission {
-        self.access.admission(Some(&request.account), &request.addresses)
+        self.access.admission(Some(&request.identity.account), &request.addresses)
     }
 
     pub fn plaintext_admission(&self, addresses: &CallAddresses) -> Admission {
@@ -148,15 +211,14 @@ impl TunnelServer {
         request: &TunnelRequest,
         protocol: EdgeProtocol,
     ) -> Result<Arc<Caller>, Arc<Caller>> {
-        self.admit(&request.account, &request.session, &request.header, request.addresses, protocol)
+        self.admit(&request.identity, &request.header, request.addresses, protocol)
     }
 
     /// Counts an accepted tunnel as HTTP from now on. A caller that is no longer allowed stays revoked.
     pub fn count_as_http(&self, tunnel: &mut Tunnel, header: &TunnelHeader) {
         if let Some(caller) = tunnel.caller().filter(|caller| !caller.is_revoked())
             && let Some(identity) = caller.identity()
-            && let Ok(caller) =
-                self.admit(&identity.account, &tunnel.session, header, caller.addresses, EdgeProtocol::Http)
+            && let Ok(caller) = self.admit(identity, header, caller.addresses, EdgeProtocol::Http)
         {
             tunnel.set_caller(caller);
         }
@@ -164,15 +226,14 @@ impl TunnelServer {
 
     fn admit(
         &self,
-        account: &Account,
-        session: &TlsSession<AsyncTcpStream>,
+        identity: &Arc<CallerIdentity>,
         header: &TunnelHeader,
         addresses: CallAddresses,
         protocol: EdgeProtocol,
     ) -> Result<Arc<Caller>, Arc<Caller>> {
         let key = EdgeKey {
             direction: Direction::Inbound,
-            peer: account.to_string(),
+            peer: identity.account.to_string(),
             service: header.service.clone(),
             port: header.port,
             protocol,
@@ -180,11 +241,8 @@ impl TunnelServer {
         };
         let edge =
             if header.is_health_check { self.edges.record_health_check(key) } else { self.edges.get(key) };
-        let kind = CallerKind::Tunnel(CallerIdentity::new(
-            account,
-            session.peer_certificates(),
-            header.is_health_check,
-        ));
+        let kind =
+            CallerKind::Tunnel { identity: Arc::clone(identity), is_health_check: header.is_health_check };
         // A probe carries no bytes, so any rule for the port admits it.
         let is_unparsed = protocol != EdgeProtocol::Http && header.protocol != TunnelProtocol::Probe;
         let caller = Caller::new(kind, addresses, edge, is_unparsed, self.access.rule_changes());
@@ -203,24 +261,41 @@ fn plaintext_edge(addresses: &CallAddresses, protocol: EdgeProtocol, transport: 
     }
 }
 
+impl TunnelOrigin {
+    fn request(&self, mut header: TunnelHeader, transport: TunnelTransport) -> TunnelRequest {
+        let mut addresses = self.addresses;
+        if self.is_redirected && (header.port, header.protocol) != (0, TunnelProtocol::Probe) {
+            header.port = addresses.destination.port();
+        }
+        addresses.destination.set_port(header.port);
+        TunnelRequest { header, addresses, identity: Arc::clone(&self.identity), transport }
+    }
+}
+
 impl TunnelRequest {
-    /// Sends the reply and closes the tunnel.
+    /// Sends the reply and closes the connection.
     pub async fn finish(mut self, reply: TunnelReply) -> io::Result<()> {
         self.send_reply(reply).await
     }
 
-    /// Accepts the tunnel for an authorized caller.
+    /// Accepts the connection for an authorized caller.
     pub async fn accept(mut self, caller: Arc<Caller>) -> io::Result<Socket> {
         self.send_reply(TunnelReply::Accepted).await?;
         let open = caller.edge().track_connection();
-        Ok(Socket::Tunnel(Tunnel::new(self.session, Some(caller), Some(open))))
+        Ok(Socket::Tunnel(Tunnel::new(self.transport, Some(caller), Some(open))))
     }
 
     async fn send_reply(&mut self, reply: TunnelReply) -> io::Result<()> {
-        timeout(OPEN_TIMEOUT, async {
-            self.session.write_u8(reply as u8).await?;
-            self.session.flush().await
-        })
-        .await?
+        match &mut self.transport {
+            TunnelTransport::Shared(stream) => stream.send_reply(reply),
+            TunnelTransport::Dedicated(session) => {
+                let send = async {
+                    session.write_u8(reply.byte()).await?;
+                    session.flush().await
+                };
+                timeout(OPEN_TIMEOUT, send).await??;
+            }
+        }
+        Ok(())
     }
 }

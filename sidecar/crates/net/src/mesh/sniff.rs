@@ -6,7 +6,7 @@ use rustls::server::Acceptor;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    SAME_PORT_ALPN,
+    SAME_PORT_ALPN, SHARED_ALPN,
     detect::{self, Detection, REQUEST_LINE_TIMEOUT, is_settings_frame, peek},
     inspect::may_be_http,
 };
@@ -84,7 +84,7 @@ fn offers_tunnel(bytes: &[u8]) -> Option<bool> {
             Ok(Some(accepted)) => {
                 let hello = accepted.client_hello();
                 let mut offered = hello.alpn().into_iter().flatten();
-                return Some(offered.any(|name| SAME_PORT_ALPN.contains(&name)));
+                return Some(offered.any(|name| [SHARED_ALPN, SAME_PORT_ALPN].contains(&name)));
             }
             Err(_) => return Some(false),
         }

@@ -7,7 +7,6 @@
 
 mod body;
 mod client_connection;
-mod data_queue;
 mod downstream;
 mod error;
 mod fields;

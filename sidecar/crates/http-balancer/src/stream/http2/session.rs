@@ -11,13 +11,10 @@ use std::{
 
 use http2::{Connection, DecodedHead, Event, Reason, ResetCause, StreamId};
 use sidecar_http_types::message::Trailers;
+use sidecar_net::data_queue::{DataQueue, update_memory_pressure};
 use tokio::{io::ReadBuf, time::Instant};
 
-use super::{
-    data_queue::{DataQueue, update_memory_pressure},
-    error::reset_to_io_error,
-    fields,
-};
+use super::{error::reset_to_io_error, fields};
 use crate::metrics::{LimitViolationReporter, ProtectiveLimit};
 
 /// Maximum number of heads that a thread pools for reuse.

@@ -1,10 +1,12 @@
-//! Buffers the received data of a stream until it is read, and tracks the memory that this takes per thread.
+//! Buffers the received data of an HTTP/2 stream until it is read, and tracks the memory that this takes per
+//! thread.
 
 use std::{cell::Cell, collections::VecDeque};
 
 use http2::MemoryPressure;
-use sidecar_net::buffer::{Buffer, SMALL_BUFFER_SIZE};
 use tokio::io::ReadBuf;
+
+use crate::buffer::{Buffer, SMALL_BUFFER_SIZE};
 
 /// When a thread holds more buffers than these thresholds (16 MiB and 32 MiB), its connections shrink their
 /// stream windows. A pressure level stays in effect until usage falls to half its threshold.
@@ -14,10 +16,17 @@ const CRITICAL_PRESSURE_BUFFER_COUNT: usize = 2 * HIGH_PRESSURE_BUFFER_COUNT;
 thread_local! {
     static QUEUED_BUFFER_COUNT: Cell<usize> = const { Cell::new(0) };
     static CURRENT_MEMORY_PRESSURE: Cell<MemoryPressure> = const { Cell::new(MemoryPressure::None) };
+    static REPORTED_MEMORY_PRESSURE: Cell<MemoryPressure> = const { Cell::new(MemoryPressure::None) };
 }
 
-/// Returns the memory pressure that slow readers cause on this thread, and whether it has just risen.
-pub(super) fn update_memory_pressure() -> (MemoryPressure, bool) {
+/// Like [`memory_pressure`], and also returns whether it has risen since the last call.
+pub fn update_memory_pressure() -> (MemoryPressure, bool) {
+    let pressure = memory_pressure();
+    (pressure, pressure > REPORTED_MEMORY_PRESSURE.replace(pressure))
+}
+
+/// Returns the memory pressure that slow readers cause on this thread.
+pub(crate) fn memory_pressure() -> MemoryPressure {
     let previous = CURRENT_MEMORY_PRESSURE.get();
     let buffers = QUEUED_BUFFER_COUNT.get();
     let exceeds = |level, limit| buffers > if previous >= level { limit / 2 } else { limit };
@@ -29,20 +38,25 @@ pub(super) fn update_memory_pressure() -> (MemoryPressure, bool) {
         MemoryPressure::None
     };
     CURRENT_MEMORY_PRESSURE.set(pressure);
-    (pressure, pressure > previous)
+    pressure
 }
 
 /// A byte queue in pooled buffers. Frames are packed together, so memory use depends on their total size
 /// rather than their number.
 #[derive(Debug, Default)]
-pub(super) struct DataQueue(VecDeque<Buffer>);
+pub struct DataQueue(VecDeque<Buffer>);
 
 impl DataQueue {
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn push(&mut self, mut bytes: &[u8]) {
+    /// Returns the first buffer's bytes.
+    pub(crate) fn front(&self) -> &[u8] {
+        self.0.front().map_or(&[], Buffer::filled)
+    }
+
+    pub fn push(&mut self, mut bytes: &[u8]) {
         if let Some(last) = self.0.back_mut() {
             let count = bytes.len().min(last.spare_mut().len());
             last.spare_mut()[..count].copy_from_slice(&bytes[..count]);
@@ -58,7 +72,7 @@ impl DataQueue {
     }
 
     /// Moves as many bytes as fit into `target`, and returns their count.
-    pub(super) fn read(&mut self, target: &mut ReadBuf<'_>) -> usize {
+    pub fn read(&mut self, target: &mut ReadBuf<'_>) -> usize {
         let mut total = 0;
         while let Some(first) = self.0.front_mut() {
             let count = first.filled().len().min(target.remaining());
@@ -69,14 +83,14 @@ impl DataQueue {
                 break;
             }
             self.0.pop_front();
-            QUEUED_BUFFER_COUNT.set(QUEUED_BUFFER_COUNT.get() - 1);
+            QUEUED_BUFFER_COUNT.set(QUEUED_BUFFER_COUNT.get().saturating_sub(1));
         }
         total
     }
 
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         if !self.0.is_empty() {
-            QUEUED_BUFFER_COUNT.set(QUEUED_BUFFER_COUNT.get() - self.0.len());
+            QUEUED_BUFFER_COUNT.set(QUEUED_BUFFER_COUNT.get().saturating_sub(self.0.len()));
             self.0.clear();
         }
     }

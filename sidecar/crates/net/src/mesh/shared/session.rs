@@ -1,0 +1,182 @@
+//! The state of a shared tunnel's streams, without I/O.
+
+use std::{io, task::Waker, time::Instant};
+
+use http2::{Connection, DecodedHead, Event, Reason, Settings, StreamId};
+
+use crate::{data_queue::DataQueue, mesh::TunnelHeader};
+
+/// Beyond this, the client opens another tunnel.
+const MAX_STREAMS: u32 = 16_384;
+const MIN_CONNECTION_WINDOW: u32 = 8 << 20;
+
+pub(super) struct Session {
+    pub(super) http2: Connection,
+    is_server: bool,
+    /// Indexed by [`StreamId::slot`].
+    streams: Vec<StreamState>,
+    /// Set while the driver sleeps.
+    pub(super) driver: Option<Waker>,
+    /// Why the tunnel has ended.
+    failure: Option<io::Error>,
+    /// When the first stream was opened after the peer's latest frame.
+    pub(super) unanswered_since: Option<Instant>,
+    /// The number of sweeps since the driver last ran.
+    pub(super) quiet_sweeps: u32,
+    /// Whether the driver holds output for which the socket has no room.
+    pub(super) is_write_blocked: bool,
+}
+
+#[derive(Default)]
+pub(super) struct StreamState {
+    pub(super) received: DataQueue,
+    /// The status of the response, on the client's side.
+    pub(super) status: Option<u16>,
+    /// Whether the peer has sent all of its data.
+    pub(super) has_ended: bool,
+    /// `NO_ERROR` is an orderly close, and everything else is like a TCP reset.
+    pub(super) reset: Option<Reason>,
+    pub(super) reader: Option<Waker>,
+    /// Set while the stream waits for flow control.
+    pub(super) writer: Option<Waker>,
+}
+
+impl Session {
+    pub(super) fn new(is_server: bool, stream_window: u32) -> Self {
+        // The window does not grow, because only the initial window can be taken back when memory is short.
+        let settings = Settings {
+            initial_stream_window: stream_window,
+            max_stream_window: stream_window,
+            connection_window: MIN_CONNECTION_WINDOW.max(2 * stream_window),
+            ..Settings::with_max_streams(MAX_STREAMS)
+        };
+        let new_connection = if is_server { Connection::server } else { Connection::eager_client };
+        Self {
+            http2: new_connection(settings, Instant::now()),
+            is_server,
+            streams: Vec::new(),
+            driver: None,
+            failure: None,
+            unanswered_since: None,
+            quiet_sweeps: 0,
+            is_write_blocked: false,
+        }
+    }
+
+    pub(super) fn stream(&mut self, id: StreamId) -> &mut StreamState {
+        if id.slot() >= self.streams.len() {
+            self.streams.resize_with(id.slot() + 1, StreamState::default);
+        }
+        &mut self.streams[id.slot()]
+    }
+
+    pub(super) fn can_open_stream(&self) -> bool {
+        self.failure.is_none() && self.http2.can_open_stream()
+    }
+
+    /// Processes all of `input`, and adds the streams that the peer opens to `opened`.
+    pub(super) fn receive(
+        &mut self,
+        mut input: &[u8],
+        head: &mut DecodedHead,
+        opened: &mut Vec<(StreamId, TunnelHeader)>,
+    ) -> io::Result<()> {
+        while let Some(event) = self.http2.receive(&mut input, head).map_err(io::Error::other)? {
+            match event {
+                Event::Head { stream, end } if self.is_server => {
+                    self.stream(stream).has_ended = end;
+                    opened.push((stream, TunnelHeader::from_request(head)?));
+                }
+                Event::Head { stream, end } => {
+                    self.stream(stream).status = Some(head.status());
+                    self.stream(stream).push(&[], end);
+                }
+                Event::Data { stream, data, end } => self.stream(stream).push(data, end),
+                Event::Trailers { stream } => self.stream(stream).push(&[], true),
+                Event::SendCapacity { stream } => wake(&mut self.stream(stream).writer),
+                Event::Reset { stream, reason, .. } => self.stream(stream).mark_reset(reason),
+                Event::GoAway { .. } => {}
+            }
+            if input.is_empty() && !self.http2.has_pending_events() {
+                break;
+            }
+        }
+        // Data is subject to flow control, so only a peer that ignores the replies can congest the output.
+        if input.is_empty() {
+            Ok(())
+        } else {
+            Err(io::Error::other("the peer does not read from the tunnel"))
+        }
+    }
+
+    pub(super) fn release(&mut self, id: StreamId, reason: Reason) {
+        *self.stream(id) = StreamState::default();
+        self.http2.release_stream(id, reason);
+        if !self.http2.output().is_empty() || self.http2.has_pending_events() || self.is_finished() {
+            self.wake_driver();
+        }
+    }
+
+    pub(super) fn retire(&mut self) {
+        if !self.http2.is_draining() {
+            self.http2.graceful_shutdown();
+            self.wake_driver();
+        }
+    }
+
+    /// Returns `true` if the tunnel can close. It need not wait for requests in transit, because a client sends no
+    /// data before the reply, and can therefore always try again.
+    pub(super) fn is_finished(&self) -> bool {
+        self.http2.is_draining() && self.http2.active_stream_count() == 0
+    }
+
+    pub(super) fn release_idle_memory(&mut self) {
+        self.http2.shrink_output();
+        if self.http2.active_stream_count() == 0 {
+            self.streams = Vec::new();
+        }
+    }
+
+    pub(super) fn wake_driver(&mut self) {
+        wake(&mut self.driver);
+    }
+
+    /// Resets all streams. The data that they have received can still be read.
+    pub(super) fn fail(&mut self, error: &io::Error) {
+        self.failure.get_or_insert_with(|| copy_error(error));
+        self.streams.iter_mut().for_each(|stream| stream.mark_reset(Reason::CONNECT_ERROR));
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Returns the error for a stream that was reset.
+    pub(super) fn reset_error(&self) -> io::Error {
+        self.failure.as_ref().map_or_else(|| io::ErrorKind::ConnectionReset.into(), copy_error)
+    }
+}
+
+impl StreamState {
+    fn push(&mut self, data: &[u8], is_last: bool) {
+        self.received.push(data);
+        self.has_ended |= is_last;
+        wake(&mut self.reader);
+    }
+
+    fn mark_reset(&mut self, reason: Reason) {
+        self.reset.get_or_insert(reason);
+        wake(&mut self.reader);
+        wake(&mut self.writer);
+    }
+}
+
+fn wake(waker: &mut Option<Waker>) {
+    if let Some(waker) = waker.take() {
+        waker.wake();
+    }
+}
+
+fn copy_error(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), error.to_string())
+}
