@@ -204,7 +204,7 @@ impl Dialer {
             let trusted = server
                 .clone()
                 .map_or(TrustedPeers::AnyAccount, |server| TrustedPeers::Accounts(vec![server]));
-            MutualTls::new(self.identity.clone(), trusted, alpn)
+            MutualTls::new(self.identity.clone(), trusted, alpn).prefer_post_quantum()
         });
         tls.client_config().map_err(io::Error::other)
     }

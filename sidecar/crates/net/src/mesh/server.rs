@@ -71,6 +71,7 @@ impl TunnelServer {
     pub fn new(identity: WorkloadIdentity, pod: LocalPod, edges: Arc<EdgeTable>) -> Self {
         let [tls, same_port_tls] = [SIDECAR_PORT_ALPN, SAME_PORT_ALPN].map(|dedicated| {
             MutualTls::new(identity.clone(), TrustedPeers::AnyAccount, &[SHARED_ALPN, dedicated])
+                .prefer_post_quantum()
         });
         let access = AccessControl::new(identity.clone(), pod);
         Self { access, identity, tls, same_port_tls, edges, tunnels: Arc::default() }

@@ -15,6 +15,7 @@ mod client_policy;
 mod error;
 mod explain;
 mod hello;
+mod hybrid_key_exchange;
 mod identity;
 mod issued;
 mod legacy_encryption;
@@ -53,13 +54,20 @@ pub use store::TlsStore;
 pub use trust::system_ca_bundle;
 pub use workload::{IdentityCertificate, IdentityCredentials, IdentityFiles, MutualTls, WorkloadIdentity};
 
-/// The crypto provider used by all TLS configurations.
+/// The default crypto provider.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = rustls::crypto::ring::default_provider();
     let rank = |suite: &SupportedCipherSuite| {
         (suite.tls13().is_none(), !PREFERRED_CIPHER_SUITES.contains(&suite.suite()))
     };
     provider.cipher_suites.sort_by_key(rank);
+    Arc::new(provider)
+});
+
+/// Like [`PROVIDER`], but prefers a post-quantum key exchange.
+static POST_QUANTUM_PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    let mut provider = CryptoProvider::clone(&PROVIDER);
+    provider.kx_groups.insert(0, &hybrid_key_exchange::X25519MlKem768);
     Arc::new(provider)
 });
 

@@ -12,6 +12,7 @@ use rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
     SignatureScheme, SupportedProtocolVersion,
     client::{Resumption, danger::HandshakeSignatureValid},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, UnixTime},
     server::{
         NoServerSessionStorage, WebPkiClientVerifier,
@@ -22,7 +23,7 @@ use sidecar_base::problem::Problem;
 
 use super::{IdentityCertificate, IdentityCredentials, WorkloadIdentity};
 use crate::tls::{
-    PROVIDER,
+    POST_QUANTUM_PROVIDER, PROVIDER,
     client_policy::ClientPolicy,
     error::{no_identity_error, tls_error},
     peers::{PeerAuthorizer, TrustedPeers},
@@ -36,6 +37,7 @@ pub struct MutualTls {
     identity: WorkloadIdentity,
     trusted_peers: Arc<TrustedPeers>,
     versions: Vec<&'static SupportedProtocolVersion>,
+    provider: Arc<CryptoProvider>,
     alpn: Vec<Vec<u8>>,
     server_config: CredentialCache<ServerConfig>,
     client_config: CredentialCache<ClientConfig>,
@@ -52,11 +54,16 @@ impl MutualTls {
             identity,
             trusted_peers: Arc::new(trusted),
             versions: protocol_versions(&(TlsVersion::V13..=TlsVersion::V13)),
+            provider: Arc::clone(&PROVIDER),
             alpn: alpn.iter().map(|name| name.to_vec()).collect(),
             server_config: CredentialCache::default(),
             client_config: CredentialCache::default(),
             client_policy: CredentialCache::default(),
         }
+    }
+
+    pub(crate) fn prefer_post_quantum(self) -> Self {
+        Self { provider: Arc::clone(&POST_QUANTUM_PROVIDER), ..self }
     }
 
     pub(in crate::tls) fn with_versions(self, versions: Vec<&'static SupportedProtocolVersion>) -> Self {
@@ -67,7 +74,7 @@ impl MutualTls {
     pub fn server_config(&self) -> Result<Arc<ServerConfig>, Problem> {
         self.get_or_build(&self.server_config, |credentials, local_cert| {
             let verifier = self.client_verifier(Arc::clone(credentials.roots()), local_cert)?;
-            let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
                 .with_protocol_versions(&self.versions)
                 .map_err(tls_error)?
                 .with_client_cert_verifier(Arc::new(verifier))
@@ -86,7 +93,7 @@ impl MutualTls {
                 roots: Arc::clone(credentials.roots()),
                 authorizer: self.authorizer(local_cert),
             };
-            let mut config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
                 .with_protocol_versions(&self.versions)
                 .map_err(tls_error)?
                 .dangerous()
