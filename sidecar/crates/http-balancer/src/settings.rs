@@ -9,7 +9,7 @@ use crds::{
     },
     units::ByteSize,
 };
-use sidecar_net as net;
+use sidecar_net::{self as net, mesh::Tunnel};
 
 /// Maximum initial flow-control window for an upload. It grows to `http2.streamWindow` if the backend keeps
 /// up. A small initial window saves memory and adds little latency, because clients are usually nearby.
@@ -29,8 +29,9 @@ pub(super) struct ListenerSettings {
     pub(super) max_body_bytes: u64,
     /// Whether a request is canceled when its client half-closes the connection.
     pub(super) cancel_on_half_close: bool,
-    pub(super) client_http2: http2::Settings,
-    pub(super) backend_http2: http2::Settings,
+    client_http2: http2::Settings,
+    backend_http2: http2::Settings,
+    has_configured_windows: bool,
 }
 
 /// See [`config::Timeouts`].
@@ -91,6 +92,8 @@ impl From<&HttpListener> for ListenerSettings {
         Self {
             client_http2,
             backend_http2,
+            has_configured_windows: config.http2.stream_window.is_some()
+                || config.http2.connection_window.is_some(),
             backend_down_response: config.down_answer,
             minio_sidekick_paths: config.sidekick,
             forwarded: config
@@ -100,6 +103,31 @@ impl From<&HttpListener> for ListenerSettings {
             timeouts: Timeouts::new(&config.timeouts, &config.retries),
             max_body_bytes: config.max_body_size.as_ref().map_or(u64::MAX, ByteSize::bytes),
             cancel_on_half_close: config.on_client_close == OnClientClose::Cancel,
+        }
+    }
+}
+
+impl ListenerSettings {
+    pub(super) fn client_http2(&self, tunnel: Option<&Tunnel>) -> http2::Settings {
+        self.fit_windows(self.client_http2, tunnel)
+    }
+
+    pub(super) fn backend_http2(&self, tunnel: Option<&Tunnel>) -> http2::Settings {
+        self.fit_windows(self.backend_http2, tunnel)
+    }
+
+    /// Raises the default windows if the peer is so distant that they would limit a stream's rate.
+    fn fit_windows(&self, settings: http2::Settings, tunnel: Option<&Tunnel>) -> http2::Settings {
+        match tunnel.and_then(Tunnel::shared_window) {
+            Some(window) if window > settings.max_stream_window && !self.has_configured_windows => {
+                http2::Settings {
+                    initial_stream_window: window,
+                    max_stream_window: window,
+                    connection_window: 2 * window,
+                    ..settings
+                }
+            }
+            _ => settings,
         }
     }
 }

@@ -82,7 +82,10 @@ pub(super) async fn serve(
     } else {
         peer.idle_timeout(worker.settings().timeouts.idle)
     };
-    let settings = Settings { extended_connect: peer.may_send_connect(), ..worker.settings().client_http2 };
+    let settings = Settings {
+        extended_connect: peer.may_send_connect(),
+        ..worker.settings().client_http2(stream.tunnel())
+    };
     let protocol = Connection::server(settings, now.into_std());
     let session = Http2Session::new(
         protocol,

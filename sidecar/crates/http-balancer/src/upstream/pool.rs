@@ -343,7 +343,7 @@ impl ConnectionPool {
         }
         let started = Instant::now();
         let is_plaintext = self.backend.tunnel.is_some() && stream.socket().as_tunnel().is_none();
-        let settings = self.context.settings.load().backend_http2;
+        let settings = self.context.settings.load().backend_http2(stream.socket().as_tunnel());
         let handshake = Http2ClientConnection::handshake(
             stream,
             settings,
