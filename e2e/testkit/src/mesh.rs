@@ -30,6 +30,8 @@ pub struct TestMesh {
     pub tunnel_port: u16,
     /// Extra arguments for each sidecar.
     pub arguments: Vec<&'static str>,
+    /// A command line that executes the sidecar appended to it.
+    pub wrapper: Vec<String>,
 }
 
 /// A Service with one port.
@@ -55,7 +57,12 @@ impl TestService {
 
 impl TestMesh {
     pub fn new() -> Self {
-        Self { authority: TestCa::new(), tunnel_port: free_port(), arguments: Vec::new() }
+        Self {
+            authority: TestCa::new(),
+            tunnel_port: free_port(),
+            arguments: Vec::new(),
+            wrapper: Vec::new(),
+        }
     }
 
     /// Starts the ready sidecar of a pod that runs as `account` (`NAMESPACE/NAME`) and accepts tunnels at `ip`.
@@ -85,7 +92,8 @@ impl TestMesh {
         let files = ["run", "--config", file.to_str().unwrap(), "--state-dir", &state];
         let arguments =
             [&files[..], &["--mesh", capture.as_str(), "--mesh-address", &tunnel], &self.arguments].concat();
-        Sidecar::spawn_with_env(directory, free_address(), free_address(), &arguments, env_vars)
+        let wrapper: Vec<&str> = self.wrapper.iter().map(String::as_str).collect();
+        Sidecar::spawn_with_wrapper(&wrapper, directory, free_address(), free_address(), &arguments, env_vars)
     }
 
     /// Starts a pod that runs as `shop/web` and captures `services`. `access` has its mode.

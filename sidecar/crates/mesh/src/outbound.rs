@@ -40,6 +40,9 @@ pub(super) async fn serve(state: Arc<MeshState>, accepted: AcceptedConnection) {
         }
         Destination::Address(lookup) => lookup,
     };
+    if permit.check_overload() {
+        return reset(client.into(), &io::ErrorKind::OutOfMemory.into());
+    }
     let connected = tokio::select! {
         connected = Box::pin(connect_to(&state, lookup, destination, &client)) => connected,
         () = client.wait_for_error() => return,

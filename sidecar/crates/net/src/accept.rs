@@ -23,8 +23,12 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::Span;
 
 use super::{
-    AsyncTcpStream, HopChain, Socket, Stream, Worker, Workers, handover::SocketHandle,
-    hop_chain::ConnectionSource, tls::TlsServer, workers::ConnectionCountGuard,
+    AsyncTcpStream, HopChain, Socket, Stream, Worker, Workers,
+    handover::SocketHandle,
+    hop_chain::ConnectionSource,
+    memory::{self, GUARANTEED_CONCURRENCY, MemoryLevel},
+    tls::TlsServer,
+    workers::ConnectionCountGuard,
 };
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
@@ -67,6 +71,7 @@ pub struct ConnectionPermit {
     /// Whether the mesh lets an HTTP listener relay the connection as TCP, from the first message that it cannot
     /// forward unchanged.
     pub may_pass_through: bool,
+    arrived_during_overload: bool,
     worker_index: usize,
     count_guard: ConnectionCountGuard,
     permit: OwnedSemaphorePermit,
@@ -152,14 +157,20 @@ impl Acceptor {
         else {
             return;
         };
+        let level = admission_level(worker.connections());
         let slot = ConnectionPermit {
+            arrived_during_overload: level >= MemoryLevel::Full,
             hops: None,
             may_pass_through: false,
             worker_index: worker.index(),
             count_guard: worker.track_connection(),
             permit,
         };
-        if sender.send(AcceptedConnection { stream, permit: slot }).await.is_err() {
+        let connection = AcceptedConnection { stream, permit: slot };
+        if level == MemoryLevel::Critical {
+            memory::record_rejection();
+            connection.reset();
+        } else if sender.send(connection).await.is_err() {
             tracing::debug!("dropping connection because its worker thread has stopped");
         }
     }
@@ -175,13 +186,30 @@ impl Acceptor {
     }
 }
 
+/// Returns the memory level that applies to a new connection on a worker that already has `connections`.
+fn admission_level(connections: usize) -> MemoryLevel {
+    if connections < GUARANTEED_CONCURRENCY { MemoryLevel::Normal } else { memory::refresh_level() }
+}
+
 impl ConnectionPermit {
+    /// Returns `true`, and counts a rejection, if there is no memory for this connection. Each protocol rejects it in
+    /// its own way.
+    #[inline]
+    pub fn check_overload(&self) -> bool {
+        let is_rejected = self.arrived_during_overload && memory::level() >= MemoryLevel::Full;
+        if is_rejected {
+            memory::record_rejection();
+        }
+        is_rejected
+    }
+
     /// Returns a permit for a connection inside this one, or `None` at the connection limit.
     pub fn try_fork(&self) -> Option<Self> {
         Some(Self {
             permit: Arc::clone(self.permit.semaphore()).try_acquire_owned().ok()?,
             hops: self.hops.clone(),
             may_pass_through: false,
+            arrived_during_overload: admission_level(self.count_guard.count()) >= MemoryLevel::Full,
             worker_index: self.worker_index,
             count_guard: self.count_guard.clone(),
         })
@@ -206,6 +234,17 @@ impl AcceptedConnection {
     pub fn take_http_return(&mut self) -> Option<HttpReturn> {
         let AcceptedSocket::Registered(_, http_return) = &mut self.stream else { return None };
         http_return.take()
+    }
+
+    pub fn permit(&self) -> &ConnectionPermit {
+        &self.permit
+    }
+
+    /// Closes the connection with a reset.
+    pub fn reset(self) {
+        if let Ok((socket, _)) = self.register() {
+            Stream::from(socket).reset_on_drop();
+        }
     }
 
     pub(super) fn worker_index(&self) -> usize {

@@ -3,6 +3,8 @@
 
 use std::cell::RefCell;
 
+use crate::memory::{self, MemoryLevel};
+
 /// Large enough for a message head and most small bodies.
 pub const SMALL_BUFFER_SIZE: usize = 16 * 1024;
 
@@ -46,7 +48,10 @@ impl Buffer {
     pub fn acquire(size: usize) -> Self {
         let bytes = POOL.with_borrow_mut(|pool| pool.free_list(size).0.pop());
         let padding = padding_for(size);
-        let bytes = bytes.unwrap_or_else(|| vec![0; padding + size]);
+        let bytes = bytes.unwrap_or_else(|| {
+            memory::refresh_level();
+            vec![0; padding + size]
+        });
         Self { bytes, padding, start: padding, end: padding }
     }
 
@@ -133,6 +138,11 @@ impl BufferPool {
             (&mut self.small, MAX_POOLED_SMALL)
         }
     }
+}
+
+/// Returns the buffer size for a bulk transfer, which is large unless memory is short.
+pub fn bulk_buffer_size() -> usize {
+    if memory::level() == MemoryLevel::Normal { LARGE_BUFFER_SIZE } else { SMALL_BUFFER_SIZE }
 }
 
 fn padding_for(size: usize) -> usize {

@@ -6,7 +6,10 @@ use std::{cell::Cell, collections::VecDeque};
 use http2::MemoryPressure;
 use tokio::io::ReadBuf;
 
-use crate::buffer::{Buffer, SMALL_BUFFER_SIZE};
+use crate::{
+    buffer::{Buffer, SMALL_BUFFER_SIZE},
+    memory::{self, MemoryLevel},
+};
 
 /// When a thread holds more buffers than these thresholds (16 MiB and 32 MiB), its connections shrink their
 /// stream windows. A pressure level stays in effect until usage falls to half its threshold.
@@ -25,7 +28,7 @@ pub fn update_memory_pressure() -> (MemoryPressure, bool) {
     (pressure, pressure > REPORTED_MEMORY_PRESSURE.replace(pressure))
 }
 
-/// Returns the memory pressure that slow readers cause on this thread.
+/// Returns the memory pressure that slow readers cause on this thread, or that the whole process is under.
 pub(crate) fn memory_pressure() -> MemoryPressure {
     let previous = CURRENT_MEMORY_PRESSURE.get();
     let buffers = QUEUED_BUFFER_COUNT.get();
@@ -38,7 +41,7 @@ pub(crate) fn memory_pressure() -> MemoryPressure {
         MemoryPressure::None
     };
     CURRENT_MEMORY_PRESSURE.set(pressure);
-    pressure
+    if memory::level() == MemoryLevel::Normal { pressure } else { MemoryPressure::Critical }
 }
 
 /// A byte queue in pooled buffers. Frames are packed together, so memory use depends on their total size
@@ -49,6 +52,11 @@ pub struct DataQueue(VecDeque<Buffer>);
 impl DataQueue {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns the memory that the queue holds, in bytes.
+    pub(crate) fn capacity(&self) -> usize {
+        self.0.len() * SMALL_BUFFER_SIZE
     }
 
     /// Returns the first buffer's bytes.

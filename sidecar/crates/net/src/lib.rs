@@ -21,6 +21,7 @@ pub mod limits;
 mod listen;
 mod listen_socket;
 mod local_address;
+pub mod memory;
 pub mod mesh;
 pub mod pipe;
 pub mod postgres;

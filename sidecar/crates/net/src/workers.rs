@@ -173,6 +173,12 @@ impl Worker {
 /// Decrements a worker's connection count when dropped.
 pub(super) struct ConnectionCountGuard(Arc<AtomicUsize>);
 
+impl ConnectionCountGuard {
+    pub(super) fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 impl Clone for ConnectionCountGuard {
     fn clone(&self) -> Self {
         self.0.fetch_add(1, Ordering::Relaxed);

@@ -9,6 +9,7 @@ mod http10;
 mod inbound;
 mod lifecycle;
 mod listeners;
+mod overload;
 mod pass_through;
 mod protocols;
 mod requests;

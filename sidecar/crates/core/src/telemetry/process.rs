@@ -26,6 +26,10 @@ crds::metrics! {
         "Resident memory",
         "Compare with the container's memory limit. It grows with in-flight bodies and TLS connections";
 
+    OVERLOAD_REJECTIONS: Counter = "sidecar_overload_rejections", &[],
+        "Connections and requests that were rejected or reset to stay within the memory limit",
+        "If it grows, raise the memory limit or add replicas";
+
     OPEN_FDS: Gauge = "process_open_fds", &[],
         "Open file descriptors",
         "Compare with `process_max_fds`: each connection uses one, and no connections are accepted once they run out";
@@ -57,6 +61,8 @@ struct ProcessCollector {
 impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         encode_gauge(&mut encoder, &START_TIME, self.start_time.as_secs_f64())?;
+        ConstCounter::new(sidecar_net::memory::rejection_count())
+            .encode(OVERLOAD_REJECTIONS.encode(&mut encoder)?)?;
         if let Some(seconds) = cpu_seconds() {
             ConstCounter::new(seconds).encode(CPU.encode(&mut encoder)?)?;
         }

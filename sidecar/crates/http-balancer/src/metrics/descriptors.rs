@@ -33,7 +33,7 @@ crds::metrics! {
         "Requests that the sidecar answered itself, by the cause shown in the access log: `BadRequest`, \
          `BodyTooLarge`, `RateLimited`, `Unauthorized`, `Forbidden`, `NoKeys`, `NoBackend`, \
          `BackendsFull`, `BackendsFailed`, `TimedOut`, `NotCached`, `NoRoute`, `InvalidRoute`, \
-         `Undecided`",
+         `Undecided`, `Overloaded`",
         "With `sidecar_http_own_answers_total`, to see whether clients, authentication or backends are the cause";
 
     pub(crate) FAILED_HANDSHAKES: Counter = "sidecar_http_failed_handshakes", &["listener", "cause"],

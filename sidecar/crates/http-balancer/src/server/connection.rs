@@ -49,7 +49,7 @@ pub(super) struct ServerConnection {
     /// The backend connection on which this client has authenticated with NTLM or Negotiate.
     pub(super) pinned_backend: Option<Box<PinnedConnection>>,
     /// Counts this connection as open until it is dropped. `None` for an HTTP/2 stream.
-    _permit: Option<ConnectionPermit>,
+    pub(super) permit: Option<ConnectionPermit>,
 }
 
 /// The next step for a connection after a request.
@@ -79,7 +79,7 @@ pub(super) struct DeliveryTracker {
 
 impl ServerConnection {
     pub(super) fn new(downstream: Downstream, permit: Option<ConnectionPermit>) -> Self {
-        Self { downstream, pinned_backend: None, _permit: permit }
+        Self { downstream, pinned_backend: None, permit }
     }
 
     /// Returns `true` if the connection should end after the current response.

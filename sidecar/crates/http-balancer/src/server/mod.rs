@@ -13,6 +13,7 @@ mod http2;
 mod listener;
 mod metrics;
 mod mirror;
+mod overload;
 mod pass_through;
 mod relay;
 mod respond;

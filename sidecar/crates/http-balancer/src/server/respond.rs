@@ -7,14 +7,14 @@ use http::StatusCode;
 use http2::Reason;
 use sidecar_auth::AuthMethod;
 use sidecar_http_types::{
-    message::{BadRequest, GrpcStatus, RequestEdits, RequestHead, ResponseHead},
+    message::{BadRequest, Framing, GrpcStatus, RequestEdits, RequestHead, ResponseHead},
     peer::DownstreamPeer,
     reply::{LocalReply, Rejection},
 };
 
 use super::{
     connection::{NextAction, ServerConnection},
-    mirror, relay,
+    mirror, overload, relay,
     revocation::RevocationWatch,
     worker::{HttpWorker, InflightRequest, RequestBuffers, WorkerFilters},
 };
@@ -59,6 +59,9 @@ pub(super) async fn serve(
     parse_result: Result<(), BadRequest>,
 ) -> NextAction {
     match parse_result {
+        Ok(()) if overload::must_reject(worker, connection) => {
+            Box::pin(reject_overloaded(worker, connection, &mut buffers.request)).await
+        }
         Ok(()) => handle_request(worker, connection, buffers).await,
         Err(error) => {
             buffers.request.keep_alive = false;
@@ -89,6 +92,22 @@ pub(super) async fn reject_malformed(
     let request = request.unwrap_or(&empty);
     let reply = with_cors(connection.record_rejection(worker, request, &rejection), cors, request);
     connection.send_reply(worker, request, &reply, true).await
+}
+
+/// Responds with 503 and closes an HTTP/1 connection. A calling sidecar can send the request to another pod.
+async fn reject_overloaded(
+    worker: &HttpWorker,
+    connection: &mut ServerConnection,
+    request: &mut RequestHead,
+) -> NextAction {
+    request.keep_alive = false;
+    let filters = worker.filters();
+    let _log =
+        RequestLog::start(&worker.filter_state, &filters, &connection.downstream.context, Some(request));
+    connection.downstream.context.is_unprocessed.set(true);
+    let reply = connection.record_rejection(worker, request, &Rejection::Overloaded);
+    let reply = with_cors(reply, find_cors(worker, &filters, request, &[]), request);
+    connection.send_reply(worker, request, &reply, request.framing != Framing::None).await
 }
 
 /// Takes a valid request through its phases: filters, routing, fetching a response, and relaying it.

@@ -70,6 +70,8 @@ pub enum Rejection {
          revalidateAfter; read the object again from the start"
     )]
     ObjectChanged,
+    #[error("the sidecar is overloaded; raise its memory limit or add replicas")]
+    Overloaded,
 }
 
 /// The category of a rejection, as reported in the access log and in metrics.
@@ -89,10 +91,11 @@ pub enum RejectionCause {
     NoRoute,
     InvalidRoute,
     AuthUnavailable,
+    Overloaded,
 }
 
 impl RejectionCause {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::BadRequest,
         Self::BodyTooLarge,
         Self::RateLimited,
@@ -107,6 +110,7 @@ impl RejectionCause {
         Self::NoRoute,
         Self::InvalidRoute,
         Self::AuthUnavailable,
+        Self::Overloaded,
     ];
 
     pub fn name(self) -> &'static str {
@@ -125,6 +129,7 @@ impl RejectionCause {
             Self::NoRoute => "NoRoute",
             Self::InvalidRoute => "InvalidRoute",
             Self::AuthUnavailable => "Undecided",
+            Self::Overloaded => "Overloaded",
         }
     }
 }
@@ -143,6 +148,7 @@ impl Rejection {
             Self::SignedHeaderConflict { .. } => StatusCode::BAD_REQUEST,
             Self::NoBackend { .. }
             | Self::BackendsFull { .. }
+            | Self::Overloaded
             | Self::KeysUnavailable
             | Self::AuthUnavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::BackendsFailed { .. } => StatusCode::BAD_GATEWAY,
@@ -174,6 +180,7 @@ impl Rejection {
             Self::NoRoute { .. } => RejectionCause::NoRoute,
             Self::InvalidRoute { .. } => RejectionCause::InvalidRoute,
             Self::AuthUnavailable(_) => RejectionCause::AuthUnavailable,
+            Self::Overloaded => RejectionCause::Overloaded,
             Self::WithBody { rejection, .. } => rejection.cause(),
         }
     }
@@ -198,9 +205,10 @@ impl Rejection {
         }
         let retry_after = match self {
             Self::NoBackend { .. } => Some(NO_BACKEND_RETRY_AFTER_SECS),
-            Self::BackendsFull { .. } | Self::KeysUnavailable | Self::AuthUnavailable(_) => {
-                Some(TRANSIENT_RETRY_AFTER_SECS)
-            }
+            Self::BackendsFull { .. }
+            | Self::Overloaded
+            | Self::KeysUnavailable
+            | Self::AuthUnavailable(_) => Some(TRANSIENT_RETRY_AFTER_SECS),
             Self::RateLimited { wait, .. } => Some(ceil_seconds(*wait)),
             _ => None,
         };

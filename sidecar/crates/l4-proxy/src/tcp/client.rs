@@ -29,6 +29,9 @@ const DECLINED_SSL_REQUEST_EXCHANGE_SIZES: (u64, u64) = (INITIAL_HEADER_LEN as u
 
 /// Serves a connection until it closes.
 pub(super) async fn serve(worker: Rc<TcpWorker>, mut accepted: AcceptedConnection) {
+    if accepted.permit().check_overload() {
+        return accepted.reset();
+    }
     let mut http_return = accepted.take_http_return();
     let _guard = worker.track_connection();
     let settings = worker.settings();

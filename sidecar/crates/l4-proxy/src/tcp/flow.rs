@@ -13,7 +13,7 @@ use std::{
 
 use sidecar_net::{
     Stream,
-    buffer::{Buffer, LARGE_BUFFER_SIZE, SMALL_BUFFER_SIZE},
+    buffer::{Buffer, SMALL_BUFFER_SIZE, bulk_buffer_size},
     is_missing_close_notify,
     pipe::Pipe,
     postgres::{MAX_SASL_MESSAGE_LEN, SaslFilter},
@@ -388,7 +388,7 @@ impl Flow {
     /// Returns an empty buffer, using the large size during a bulk transfer.
     fn take_buffer(&mut self) -> Buffer {
         let size =
-            if self.bulk_transfer_bytes >= SPLICE_THRESHOLD { LARGE_BUFFER_SIZE } else { SMALL_BUFFER_SIZE };
+            if self.bulk_transfer_bytes >= SPLICE_THRESHOLD { bulk_buffer_size() } else { SMALL_BUFFER_SIZE };
         match mem::replace(&mut self.pending, PendingData::Empty) {
             PendingData::Buffered(buffer) if buffer.capacity() == size => buffer,
             _ => Buffer::acquire(size),

@@ -66,6 +66,11 @@ pub(super) async fn open(
             application::serve_http(state, addresses.destination, Socket::Plaintext(client), permit).await;
             return Ok(None);
         }
+        _ if permit.check_overload() => {
+            client.caller().record_connection(true);
+            Stream::from(Socket::Plaintext(client)).reset_on_drop();
+            return Ok(None);
+        }
         (Delivery::Opaque, _) | (Delivery::Detect, None | Some(Opening::Opaque)) => {}
         _ => client.forbid_client_id_header(),
     }

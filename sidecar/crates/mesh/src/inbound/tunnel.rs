@@ -68,6 +68,10 @@ pub(super) async fn open(
             if is_listening(address).await { TunnelReply::Accepted } else { TunnelReply::ApplicationDown };
         return request.finish(reply).await.map(|()| None);
     }
+    if permit.check_overload() {
+        caller.record_connection(true);
+        return request.finish(TunnelReply::Overloaded).await.map(|()| None);
+    }
     match delivery {
         Delivery::Written(listener) => {
             if !is_http {

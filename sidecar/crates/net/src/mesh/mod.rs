@@ -15,6 +15,7 @@ mod dial;
 mod edges;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod handshake_limit;
 mod header;
 mod header_scan;
 mod inspect;

@@ -17,6 +17,7 @@ use super::{
     SHARED_ALPN, SIDECAR_PORT_ALPN, Tunnel, TunnelHeader, TunnelProtocol, TunnelReply,
     access::{AccessControl, log_rejected_plaintext},
     caller::{CallerIdentity, CallerKind},
+    handshake_limit::HandshakeLimit,
     shared::{Handshake, TunnelDriver, TunnelSet},
     sniff::wait_until_readable,
     tunnel::TunnelTransport,
@@ -38,6 +39,7 @@ pub struct TunnelServer {
     access: AccessControl,
     edges: Arc<EdgeTable>,
     tunnels: Arc<TunnelSet>,
+    handshake_limit: HandshakeLimit,
 }
 
 /// A tunnel whose client has authenticated.
@@ -74,7 +76,15 @@ impl TunnelServer {
                 .prefer_post_quantum()
         });
         let access = AccessControl::new(identity.clone(), pod);
-        Self { access, identity, tls, same_port_tls, edges, tunnels: Arc::default() }
+        Self {
+            access,
+            identity,
+            tls,
+            same_port_tls,
+            edges,
+            tunnels: Arc::default(),
+            handshake_limit: HandshakeLimit::from_memory_limit(),
+        }
     }
 
     pub fn tunnels(&self) -> &Arc<TunnelSet> {
@@ -114,7 +124,7 @@ impl TunnelServer {
     ) -> io::Result<AcceptedTunnel> {
         let open = async {
             wait_until_readable(&socket).await?;
-            Box::pin(self.handshake(socket, addresses, is_redirected)).await
+            self.handshake_limit.run(|| self.handshake(socket, addresses, is_redirected)).await
         };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| {
             let message = format!("the client sent no handshake or header within {OPEN_TIMEOUT:?}");

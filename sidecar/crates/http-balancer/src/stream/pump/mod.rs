@@ -18,7 +18,7 @@ use std::{
 
 use sidecar_http_types::message::{ChunkDefect, ChunkParser, ChunkSegment, Framing, Trailers};
 use sidecar_net::{
-    buffer::{Buffer, LARGE_BUFFER_SIZE, SMALL_BUFFER_SIZE},
+    buffer::{Buffer, LARGE_BUFFER_SIZE, SMALL_BUFFER_SIZE, bulk_buffer_size},
     is_missing_close_notify,
     pipe::Pipe,
 };
@@ -344,7 +344,7 @@ impl BodyPump {
             }
             // A large buffer saves no system calls between two HTTP/2 streams.
             let size = if !self.source_and_sink_are_http2 && self.is_large_body() {
-                LARGE_BUFFER_SIZE
+                bulk_buffer_size()
             } else {
                 SMALL_BUFFER_SIZE
             };

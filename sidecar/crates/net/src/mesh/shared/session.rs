@@ -4,11 +4,17 @@ use std::{io, task::Waker, time::Instant};
 
 use http2::{Connection, DecodedHead, Event, Reason, Settings, StreamId};
 
-use crate::{data_queue::DataQueue, mesh::TunnelHeader};
+use crate::{
+    data_queue::DataQueue,
+    memory::{self, MemoryLevel},
+    mesh::TunnelHeader,
+};
 
 /// Beyond this, the client opens another tunnel.
 const MAX_STREAMS: u32 = 16_384;
 const MIN_CONNECTION_WINDOW: u32 = 8 << 20;
+/// When memory is critical, a stream is reset rather than buffer more than this.
+const MAX_CRITICAL_BACKLOG: usize = 256 * 1024;
 
 pub(super) struct Session {
     pub(super) http2: Connection,
@@ -159,6 +165,14 @@ impl Session {
 
 impl StreamState {
     fn push(&mut self, data: &[u8], is_last: bool) {
+        if self.received.capacity() > MAX_CRITICAL_BACKLOG && memory::level() == MemoryLevel::Critical {
+            memory::record_rejection();
+            self.received.clear();
+            self.mark_reset(Reason::ENHANCE_YOUR_CALM);
+        }
+        if self.reset.is_some() {
+            return;
+        }
         self.received.push(data);
         self.has_ended |= is_last;
         wake(&mut self.reader);

@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::SharedTunnel;
+use crate::memory::{self, MemoryLevel};
 
 /// How long a tunnel without streams is kept. A caller that spreads light traffic over many pods takes minutes to
 /// return to each.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// How long a tunnel must be without traffic before it gives up its buffers.
+/// How long a tunnel must be without traffic before it gives up its buffers, or is retired for lack of memory.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 /// How long a closing tunnel waits for a peer that acknowledges nothing.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,7 +64,8 @@ impl TunnelSet {
                 session.release_idle_memory();
             }
             let is_idle = quiet_time >= IDLE_TIMEOUT && session.http2.active_stream_count() == 0;
-            if is_draining || is_idle {
+            let is_expendable = quiet_time >= QUIET_PERIOD && memory::level() >= MemoryLevel::High;
+            if is_draining || is_idle || is_expendable {
                 session.retire();
             }
         }

@@ -192,10 +192,11 @@ impl TunnelStream {
 impl Drop for TunnelStream {
     fn drop(&mut self) {
         let mut session = self.tunnel.session.lock();
-        if self.close_reason == Reason::NO_ERROR && session.stream(self.id).reset.is_none() {
+        let reason = session.stream(self.id).reset.unwrap_or(self.close_reason);
+        if reason == Reason::NO_ERROR {
             session.http2.send_data(self.id, &[], true);
         }
-        session.release(self.id, self.close_reason);
+        session.release(self.id, reason);
     }
 }
 

@@ -1,0 +1,111 @@
+//! Reads the memory limit and usage of this process's cgroup, in version 1 or 2.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// Version 1 shows the lack of a limit as a number above this.
+const MAX_LIMIT: u64 = 1 << 60;
+
+pub(super) struct MemoryCgroup {
+    directory: PathBuf,
+    names: &'static Names,
+}
+
+/// The names of files, and of a field in `memory.stat`.
+struct Names {
+    limit: &'static str,
+    usage: &'static str,
+    anonymous: &'static str,
+}
+
+const V1: Names = Names { limit: "memory.limit_in_bytes", usage: "memory.usage_in_bytes", anonymous: "rss" };
+const V2: Names = Names { limit: "memory.max", usage: "memory.current", anonymous: "anon" };
+
+/// The parts of a cgroup's usage, in bytes.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct UsageDetails {
+    pub(super) page_cache: u64,
+    pub(super) anonymous: u64,
+}
+
+impl MemoryCgroup {
+    /// Returns `None` if the process has no memory limit.
+    pub(super) fn for_this_process() -> Option<Self> {
+        Self::find(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").ok()?)
+    }
+
+    fn find(root: &Path, memberships: &str) -> Option<Self> {
+        let path_of = |controller| {
+            memberships.lines().find_map(|line| {
+                let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+                controllers.split(',').any(|name| name == controller).then_some(path)
+            })
+        };
+        let (mount, path, names) = match path_of("memory") {
+            Some(path) => (root.join("memory"), path, &V1),
+            None => (root.to_owned(), path_of("")?, &V2),
+        };
+        // Without a cgroup namespace, a container sees the host's path, but only its own cgroup is mounted.
+        let directory = Some(mount.join(path)).filter(|directory| directory.is_dir()).unwrap_or(mount);
+        Some(Self { directory, names }).filter(|cgroup| cgroup.limit().is_some())
+    }
+
+    pub(super) fn limit(&self) -> Option<u64> {
+        self.read_number(self.names.limit).filter(|limit| (1..MAX_LIMIT).contains(limit))
+    }
+
+    /// Returns the usage, including the kernel's memory and the page cache.
+    pub(super) fn usage(&self) -> Option<u64> {
+        self.read_number(self.names.usage)
+    }
+
+    /// This takes the kernel much longer than [`Self::usage`].
+    pub(super) fn details(&self) -> Option<UsageDetails> {
+        let text = fs::read_to_string(self.directory.join("memory.stat")).ok()?;
+        let page_cache = parse_field(&text, "active_file")? + parse_field(&text, "inactive_file")?;
+        Some(UsageDetails { page_cache, anonymous: parse_field(&text, self.names.anonymous)? })
+    }
+
+    fn read_number(&self, name: &str) -> Option<u64> {
+        fs::read_to_string(self.directory.join(name)).ok()?.trim().parse().ok()
+    }
+}
+
+pub(super) fn own_anonymous_bytes() -> Option<u64> {
+    Some(parse_field(&fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")? * 1024)
+}
+
+fn parse_field(text: &str, name: &str) -> Option<u64> {
+    text.split_whitespace().skip_while(|word| *word != name).nth(1)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_limit_in_each_layout() {
+        for (memberships, directory, names, limit, expected) in [
+            ("0::/\n", "", &V2, "4096\n", Some(4096)),
+            ("0::/system.slice/a:b.service\n", "system.slice/a:b.service", &V2, "4096\n", Some(4096)),
+            ("0::/\n", "", &V2, "max\n", None),
+            ("5:cpu:/x\n4:memory:/kubepods/pod1\n0::/\n", "memory", &V1, "4096\n", Some(4096)),
+            ("4:memory:/job\n", "memory/job", &V1, "9223372036854771712\n", None),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let directory = root.path().join(directory);
+            fs::create_dir_all(&directory).unwrap();
+            fs::write(directory.join(names.limit), limit).unwrap();
+            let stat = format!("inactive_anon 9\n{} 7\ninactive_file 1\nactive_file 2\n", names.anonymous);
+            fs::write(directory.join("memory.stat"), stat).unwrap();
+            let found = MemoryCgroup::find(root.path(), memberships);
+            assert_eq!(
+                found.and_then(|cgroup| cgroup.limit().zip(cgroup.details())),
+                expected.map(|limit| (limit, UsageDetails { page_cache: 3, anonymous: 7 })),
+                "{memberships}"
+            );
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Tells the data plane how close the process is to its memory limit, so that it sheds load before the kernel
+//! kills it.
+//!
+//! Usage is measured rather than estimated from connections, because the store, the cache and the kernel's
+//! sockets count against the same limit.
+
+mod cgroup;
+
+use std::{
+    sync::{
+        LazyLock,
+        atomic::{AtomicU8, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use sidecar_base::release_free_memory;
+use tokio::time::sleep;
+
+use self::cgroup::{MemoryCgroup, own_anonymous_bytes};
+use crate::{Worker, limits::LogThrottle};
+
+/// A thread always takes this many connections and requests. They cannot be what fills the memory.
+pub const GUARANTEED_CONCURRENCY: usize = 32;
+const HIGH_PERCENT: u8 = 70;
+const FULL_PERCENT: u8 = 80;
+const CRITICAL_PERCENT: u8 = 90;
+const MIN_MEASURE_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
+static CGROUP: LazyLock<Option<MemoryCgroup>> = LazyLock::new(MemoryCgroup::for_this_process);
+static PERCENT_USED: AtomicU8 = AtomicU8::new(0);
+static NEXT_MEASUREMENT: Mutex<Option<Instant>> = Mutex::new(None);
+static REJECTIONS: AtomicU64 = AtomicU64::new(0);
+static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
+
+/// Each level adds to the measures of the previous one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MemoryLevel {
+    Normal,
+    /// Idle tunnels close, and windows and buffers shrink.
+    High,
+    /// New connections are rejected, with a reason if their protocol allows it.
+    Full,
+    /// New connections are reset unread, requests on open ones are rejected, and tunnel streams with a large
+    /// backlog are reset.
+    Critical,
+}
+
+/// Returns the level as of the latest measurement.
+#[inline]
+pub fn level() -> MemoryLevel {
+    match PERCENT_USED.load(Ordering::Relaxed) {
+        CRITICAL_PERCENT.. => MemoryLevel::Critical,
+        FULL_PERCENT.. => MemoryLevel::Full,
+        HIGH_PERCENT.. => MemoryLevel::High,
+        _ => MemoryLevel::Normal,
+    }
+}
+
+/// Like [`level`], but measures first if usage may have grown much. Call this when taking on more work.
+pub fn refresh_level() -> MemoryLevel {
+    if let Some(cgroup) = &*CGROUP
+        && let Some(mut next) = NEXT_MEASUREMENT.try_lock()
+        && *next < Some(Instant::now())
+    {
+        let (used, limit) = measure(cgroup).unwrap_or((0, u64::MAX));
+        PERCENT_USED.store((used * 100 / limit).min(100) as u8, Ordering::Relaxed);
+        // Usage grows by no more than about a byte per nanosecond.
+        let interval = Duration::from_nanos(high_threshold(limit).saturating_sub(used));
+        *next = Some(Instant::now() + interval.clamp(MIN_MEASURE_INTERVAL, MAX_MEASURE_INTERVAL));
+    }
+    level()
+}
+
+/// Returns the memory limit in bytes, if there is one.
+pub fn limit() -> Option<u64> {
+    CGROUP.as_ref()?.limit()
+}
+
+/// Counts and logs a connection or request that was given up for lack of memory.
+pub fn record_rejection() {
+    REJECTIONS.fetch_add(1, Ordering::Relaxed);
+    if LOG_THROTTLE.should_log() {
+        tracing::warn!(
+            limit_mib = limit().map(|limit| limit >> 20),
+            percent_used = PERCENT_USED.load(Ordering::Relaxed),
+            "rejecting traffic because memory is short; raise the sidecar's memory limit or add replicas"
+        );
+    }
+}
+
+pub fn rejection_count() -> u64 {
+    REJECTIONS.load(Ordering::Relaxed)
+}
+
+/// Lets the level fall again after an overload, until the future is dropped.
+pub async fn monitor(workers: Vec<Worker>) {
+    while CGROUP.is_some() {
+        sleep(MAX_MEASURE_INTERVAL).await;
+        if refresh_level() > MemoryLevel::Normal {
+            // Each thread has its own heap.
+            workers.iter().for_each(|worker| worker.run(release_free_memory));
+        }
+    }
+}
+
+/// Returns the bytes that the kernel cannot reclaim, or an upper bound if that is low, and the limit.
+fn measure(cgroup: &MemoryCgroup) -> Option<(u64, u64)> {
+    let limit = cgroup.limit()?;
+    let usage = cgroup.usage()?;
+    if usage < high_threshold(limit) / 2 {
+        return Some((usage, limit));
+    }
+    let details = cgroup.details()?;
+    // Shedding load does not help if an application in the same cgroup has most of the memory.
+    let own = own_anonymous_bytes()?;
+    Some((if own < details.anonymous / 2 { own } else { usage.saturating_sub(details.page_cache) }, limit))
+}
+
+fn high_threshold(limit: u64) -> u64 {
+    limit / 100 * u64::from(HIGH_PERCENT)
+}

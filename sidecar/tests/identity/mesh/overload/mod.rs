@@ -1,0 +1,4 @@
+//! Load far beyond what fits in the memory limit.
+
+mod cgroup;
+mod privileged;
