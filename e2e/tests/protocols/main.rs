@@ -8,6 +8,7 @@ mod browser;
 mod forward_proxy;
 mod grpc;
 mod h2spec;
+mod key_exchange;
 mod login;
 mod oauth2_proxy;
 mod pebble;
