@@ -1,9 +1,11 @@
 //! Opens one TCP connection.
 
 use std::{
+    cell::Cell,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
+    time::{Duration, Instant},
 };
 
 use crds::{mesh::kernel::SocketPriority, units::Address};
@@ -15,6 +17,7 @@ use super::{
 
 /// The kernel rules reset a connection as a caller if its ports collide with a real connection to that caller.
 const MAX_COLLISION_RETRIES: usize = 2;
+const ROUTE_CACHE_LIFETIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct TcpOptions<'a> {
@@ -50,7 +53,7 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
             // The kernel rules swap the two addresses.
             socket.set_priority(SocketPriority::AsCaller as u32)?;
             // Binding reserves a port for all destinations, so leave the choice to the route where it is right.
-            if source_address_for((caller, ip.port()).into()) != Some(ip.ip()) {
+            if cached_source_address_for((caller, ip.port()).into()) != Some(ip.ip()) {
                 socket.bind(&SocketAddr::new(ip.ip(), 0).into())?;
             }
             SocketAddr::new(caller, ip.port())
@@ -77,4 +80,15 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
         Keepalive::default().enable(&connected)?;
     }
     Ok(connected)
+}
+
+/// Remembers the latest route, because a lookup takes a socket and five system calls.
+fn cached_source_address_for(target: SocketAddr) -> Option<IpAddr> {
+    thread_local! {
+        static LATEST: Cell<Option<(SocketAddr, IpAddr, Instant)>> = const { Cell::new(None) };
+    }
+    match LATEST.get() {
+        Some((cached, source, at)) if cached == target && at.elapsed() < ROUTE_CACHE_LIFETIME => Some(source),
+        _ => source_address_for(target).inspect(|source| LATEST.set(Some((target, *source, Instant::now())))),
+    }
 }

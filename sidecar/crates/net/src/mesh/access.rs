@@ -73,6 +73,9 @@ impl AccessControl {
         if is_admitted {
             if state.callers.len() == state.callers.capacity() {
                 state.callers.retain(|caller| caller.strong_count() > 0);
+                // Without room to spare, every further caller would cause another scan.
+                let open = state.callers.len();
+                state.callers.reserve_exact(open / 4);
             }
             state.callers.push(Arc::downgrade(caller));
         }
