@@ -192,3 +192,25 @@ fn exiting_sidecar_delivers_last_upload() {
     client.wait();
     assert_eq!(received.recv_timeout(STEP_TIMEOUT).unwrap().unwrap(), SIZE);
 }
+
+#[test]
+fn blocked_port_stops_new_connections_in_open_tunnel() {
+    let mut mesh = single_threaded_mesh();
+    let service = TestService::new("cart", &[start_server(pod_ip(1), serve_echo)]);
+    let _server = start_cart(&mesh);
+    let server_port = std::mem::replace(&mut mesh.tunnel_port, free_port());
+    let _client = mesh.start_client(&strict(), &[&service]);
+    // Like a new NetworkPolicy, this link keeps its established connection and refuses all others.
+    let link = TcpListener::bind((pod_ip(1), mesh.tunnel_port)).unwrap();
+    let mut first = connect(service.address);
+    let ends = [link.accept().unwrap().0, TcpStream::connect((pod_ip(1), server_port)).unwrap()];
+    drop(link);
+    for direction in [[0, 1], [1, 0]] {
+        let [mut from, mut to] = direction.map(|end| ends[end].try_clone().unwrap());
+        thread::spawn(move || std::io::copy(&mut from, &mut to));
+    }
+    assert_eq!(echo(&mut first).unwrap(), "ping\n");
+    thread::sleep(Duration::from_secs(10));
+    retry("new connections fail", || echo(&mut connect(service.address)).err());
+    assert_eq!(echo(&mut first).unwrap(), "ping\n");
+}
