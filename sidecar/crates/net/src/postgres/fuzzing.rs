@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a violated invariant panics")]
 
 use super::{
-    CancelKey, CancelKeyScanner, INITIAL_HEADER_LEN, InitialMessage, MAX_STARTUP_LEN,
+    CancelKey, CancelKeyScanner, INITIAL_HEADER_LEN, InitialMessage, initial_message::MAX_STARTUP_LEN,
     key_scanner::MAX_SCAN_BYTES,
 };
 

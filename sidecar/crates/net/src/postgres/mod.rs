@@ -15,7 +15,6 @@ mod tls_request;
 pub use cancel_key::CancelKey;
 pub(crate) use cancel_key::MAX_SECRET_LEN;
 pub use error_response::fatal_error_response;
-pub(crate) use initial_message::MAX_STARTUP_LEN;
 pub use initial_message::{INITIAL_HEADER_LEN, InitialMessage, InitialMessageError};
 pub use key_scanner::CancelKeyScanner;
 pub use sasl_filter::{MAX_SASL_MESSAGE_LEN, SaslFilter};
