@@ -4103,7 +4103,7 @@ spec:
                           description: The callers.
                           items:
                             maxLength: 317
-                            pattern: ^(\*/\*|(\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            pattern: ^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
                             type: string
                           maxItems: 64
                           type: array

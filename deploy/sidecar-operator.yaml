@@ -721,12 +721,10 @@ spec:
                           type: object
                         basic:
                           description: Authenticates clients by HTTP Basic authentication.
+                            See the policy reference.
                           nullable: true
                           properties:
                             secret:
-                              description: 'Secret in `htpasswd -B` format, with one
-                                user per line: a name, a colon, and a bcrypt password
-                                hash.'
                               properties:
                                 key:
                                   maxLength: 253
@@ -1545,11 +1543,12 @@ spec:
                           type: string
                         fill:
                           description: Fetches only the missing parts of a signed
-                            range, with a key of the sidecar's own. See the policy
-                            reference.
+                            range, with a key of the sidecar's own.
                           nullable: true
                           properties:
                             awsSigv4:
+                              description: The key that signs those requests. See
+                                the policy reference.
                               properties:
                                 credentialsSecret:
                                   nullable: true
@@ -4392,7 +4391,7 @@ spec:
                           description: The callers.
                           items:
                             maxLength: 317
-                            pattern: ^(\*/\*|(\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            pattern: ^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
                             type: string
                           maxItems: 64
                           type: array
@@ -5119,11 +5118,11 @@ spec:
                           minimum: 0
                           type: integer
                         mysql:
-                          description: Logs in to a MySQL or MariaDB server. See the
-                            policy reference.
+                          description: Logs in to a MySQL or MariaDB server.
                           nullable: true
                           properties:
                             user:
+                              description: 'User to log in as. Default: sidecar.'
                               maxLength: 32
                               minLength: 1
                               pattern: ^[^\x00-\x1F\x7F]+$
@@ -11599,7 +11598,7 @@ spec:
                           description: The callers.
                           items:
                             maxLength: 317
-                            pattern: ^(\*/\*|(\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
+                            pattern: ^(\*/\*|((\.|[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)/)?(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*))$
                             type: string
                           maxItems: 64
                           type: array
