@@ -71,7 +71,8 @@ pub struct ConnectionPermit {
     /// Whether the mesh lets an HTTP listener relay the connection as TCP, from the first message that it cannot
     /// forward unchanged.
     pub may_pass_through: bool,
-    arrived_during_overload: bool,
+    /// Whether memory was short when the connection was accepted. HTTP keeps serving the older connections.
+    pub arrived_during_overload: bool,
     worker_index: usize,
     count_guard: ConnectionCountGuard,
     permit: OwnedSemaphorePermit,
@@ -193,23 +194,27 @@ fn admission_level(connections: usize) -> MemoryLevel {
 
 impl ConnectionPermit {
     /// Returns `true`, and counts a rejection, if there is no memory for this connection. Each protocol rejects it in
-    /// its own way.
-    #[inline]
+    /// its own way. Call this as late as possible, because a burst is accepted before it takes its memory.
     pub fn check_overload(&self) -> bool {
-        let is_rejected = self.arrived_during_overload && memory::level() >= MemoryLevel::Full;
+        let is_rejected = admission_level(self.count_guard.count()) >= MemoryLevel::Full;
         if is_rejected {
             memory::record_rejection();
         }
         is_rejected
     }
 
-    /// Returns a permit for a connection inside this one, or `None` at the connection limit.
+    /// Returns a permit for a connection inside this one, or `None` if there is no room even to examine it.
     pub fn try_fork(&self) -> Option<Self> {
+        if admission_level(self.count_guard.count()) == MemoryLevel::Critical {
+            memory::record_rejection();
+            return None;
+        }
+        let permit = Arc::clone(self.permit.semaphore()).try_acquire_owned();
         Some(Self {
-            permit: Arc::clone(self.permit.semaphore()).try_acquire_owned().ok()?,
+            permit: permit.inspect_err(|_| memory::record_rejection_at_connection_limit()).ok()?,
             hops: self.hops.clone(),
             may_pass_through: false,
-            arrived_during_overload: admission_level(self.count_guard.count()) >= MemoryLevel::Full,
+            arrived_during_overload: false,
             worker_index: self.worker_index,
             count_guard: self.count_guard.clone(),
         })

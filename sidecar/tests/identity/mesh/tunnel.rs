@@ -82,7 +82,10 @@ fn silent_client_is_disconnected() {
     retry("the cause is logged", || server.log().contains("no handshake or header").then_some(()));
 }
 
-async fn handshake(mesh: &TestMesh, alpn: &[u8]) -> tokio_rustls::client::TlsStream<tokio::net::TcpStream> {
+pub(super) async fn handshake(
+    mesh: &TestMesh,
+    alpn: &[u8],
+) -> tokio_rustls::client::TlsStream<tokio::net::TcpStream> {
     let tls = MutualTls::new(web_identity(mesh), TrustedPeers::AnyAccount, &[alpn]);
     let socket = tokio::net::TcpStream::connect((pod_ip(1), mesh.tunnel_port)).await.unwrap();
     TlsConnector::from(tls.client_config().unwrap()).connect(pod_ip(1).into(), socket).await.unwrap()

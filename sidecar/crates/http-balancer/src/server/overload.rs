@@ -2,10 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use sidecar_net::{
-    ConnectionPermit,
-    memory::{self, GUARANTEED_CONCURRENCY, MemoryLevel},
-};
+use sidecar_net::memory::{self, GUARANTEED_CONCURRENCY, MemoryLevel};
 
 use super::{connection::ServerConnection, worker::HttpWorker};
 
@@ -17,5 +14,5 @@ pub(super) fn must_reject(worker: &HttpWorker, connection: &ServerConnection) ->
         memory::record_rejection();
         return true;
     }
-    connection.permit.as_ref().is_some_and(ConnectionPermit::check_overload)
+    connection.permit.as_ref().is_some_and(|permit| permit.arrived_during_overload && permit.check_overload())
 }

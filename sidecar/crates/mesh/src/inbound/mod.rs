@@ -15,6 +15,7 @@ use std::{
 };
 
 use crds::{config::MeshProtocol, mesh::MeshCapture};
+use futures::FutureExt;
 use sidecar_l4_proxy::relay;
 use sidecar_net::{
     AcceptedConnection, AsyncTcpStream, ConnectionPermit, Socket, is_local_address,
@@ -54,7 +55,8 @@ async fn serve_streams(
     let tasks = TaskTracker::new();
     let served = state.server.serve(tunnel, |request| {
         let Some(permit) = permit.try_fork() else {
-            return drop(tasks.spawn_local(request.finish(TunnelReply::Overloaded)));
+            // A shared tunnel takes a reply without waiting.
+            return drop(request.finish(TunnelReply::Overloaded).now_or_never());
         };
         let state = Arc::clone(state);
         tasks.spawn_local(async move {

@@ -91,6 +91,15 @@ pub fn record_rejection() {
     }
 }
 
+pub(crate) fn record_rejection_at_connection_limit() {
+    REJECTIONS.fetch_add(1, Ordering::Relaxed);
+    if LOG_THROTTLE.should_log() {
+        tracing::warn!(
+            "rejecting traffic at the connection limit; raise the open file limit or add replicas"
+        );
+    }
+}
+
 pub fn rejection_count() -> u64 {
     REJECTIONS.load(Ordering::Relaxed)
 }

@@ -22,6 +22,7 @@ enum Side {
 
 /// Two sidecars, of which one has a memory limit.
 struct LimitedPair {
+    mesh: TestMesh,
     limited: Sidecar,
     _other: Sidecar,
     _cgroup: MemoryCgroup,
@@ -55,6 +56,7 @@ impl LimitedPair {
         mesh.wrapper = cgroup.wrapper();
         let limited = start(&mesh, side == Side::Client);
         let pair = Self {
+            mesh,
             limited,
             _other: other,
             _cgroup: cgroup,
@@ -123,7 +125,7 @@ async fn flood(side: Side, protocol: &str, message: &'static [u8]) -> Vec<String
     }
     assert!(pair.limited.is_alive(), "the sidecar was killed after {} calls", admitted.len());
     assert!(admitted.len() > 300, "only {} calls were admitted: {:?}", admitted.len(), rejected.first());
-    assert!(pair.limited.log().contains("memory is short"));
+    assert!(pair.limited.log().contains("rejecting traffic"));
     assert!(pair.limited.metric("sidecar_overload_rejections_total") > admitted.len() as f64);
     calls.shutdown().await;
     drop((admitted, application));
@@ -148,6 +150,26 @@ async fn client_rejects_excess_requests() {
 #[tokio::test]
 async fn server_rejects_excess_connections() {
     assert!(flood(Side::Server, "Opaque", b"\0").await.iter().all(String::is_empty));
+}
+
+#[tokio::test]
+async fn server_survives_streams_that_arrive_together() {
+    let (mut pair, application) = LimitedPair::start(Side::Server, "Opaque");
+    let tunnel = tunnel::handshake(&pair.mesh, b"sidecar-mesh/3").await;
+    let (client, connection) = h2::client::handshake(tunnel).await.unwrap();
+    let open = |_| {
+        let request = http::Request::connect(application.local_addr().unwrap().to_string());
+        client.clone().send_request(request.body(()).unwrap(), false).unwrap()
+    };
+    let mut streams: Vec<_> = (0..6000).map(open).collect();
+    let connection = tokio::spawn(connection);
+    for (response, _) in &mut streams {
+        let status = testkit::with_step_timeout("the reply", response).await.unwrap().status();
+        assert!(matches!(status.as_u16(), 200 | 502 | 503), "{status}");
+    }
+    connection.abort();
+    drop(application);
+    pair.wait_for_recovery();
 }
 
 #[tokio::test]
