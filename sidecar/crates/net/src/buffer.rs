@@ -64,6 +64,11 @@ impl Buffer {
         buffer
     }
 
+    /// Copies `bytes` into a buffer without spare capacity.
+    pub(crate) fn exact(bytes: &[u8]) -> Self {
+        Self { bytes: bytes.to_vec(), padding: 0, start: 0, end: bytes.len() }
+    }
+
     pub fn capacity(&self) -> usize {
         self.bytes.len() - self.padding
     }

@@ -11,13 +11,16 @@ use crate::{
     memory::{self, MemoryLevel},
 };
 
-/// When a thread holds more buffers than these thresholds (16 MiB and 32 MiB), its connections shrink their
-/// stream windows. A pressure level stays in effect until usage falls to half its threshold.
-const HIGH_PRESSURE_BUFFER_COUNT: usize = (16 << 20) / SMALL_BUFFER_SIZE;
-const CRITICAL_PRESSURE_BUFFER_COUNT: usize = 2 * HIGH_PRESSURE_BUFFER_COUNT;
+/// When a thread's queues hold more memory than these thresholds, its connections shrink their stream windows. A
+/// pressure level stays in effect until usage falls to half its threshold.
+const HIGH_PRESSURE_BYTES: usize = 16 << 20;
+const CRITICAL_PRESSURE_BYTES: usize = 2 * HIGH_PRESSURE_BYTES;
+/// A first message up to this size takes no pooled buffer, because one read can have such a message for each of
+/// thousands of streams.
+const MAX_EXACT_BYTES: usize = 4096;
 
 thread_local! {
-    static QUEUED_BUFFER_COUNT: Cell<usize> = const { Cell::new(0) };
+    static QUEUED_BYTES: Cell<usize> = const { Cell::new(0) };
     static CURRENT_MEMORY_PRESSURE: Cell<MemoryPressure> = const { Cell::new(MemoryPressure::None) };
     static REPORTED_MEMORY_PRESSURE: Cell<MemoryPressure> = const { Cell::new(MemoryPressure::None) };
 }
@@ -31,11 +34,11 @@ pub fn update_memory_pressure() -> (MemoryPressure, bool) {
 /// Returns the memory pressure that slow readers cause on this thread, or that the whole process is under.
 pub(crate) fn memory_pressure() -> MemoryPressure {
     let previous = CURRENT_MEMORY_PRESSURE.get();
-    let buffers = QUEUED_BUFFER_COUNT.get();
-    let exceeds = |level, limit| buffers > if previous >= level { limit / 2 } else { limit };
-    let pressure = if exceeds(MemoryPressure::Critical, CRITICAL_PRESSURE_BUFFER_COUNT) {
+    let queued = QUEUED_BYTES.get();
+    let exceeds = |level, limit| queued > if previous >= level { limit / 2 } else { limit };
+    let pressure = if exceeds(MemoryPressure::Critical, CRITICAL_PRESSURE_BYTES) {
         MemoryPressure::Critical
-    } else if exceeds(MemoryPressure::High, HIGH_PRESSURE_BUFFER_COUNT) {
+    } else if exceeds(MemoryPressure::High, HIGH_PRESSURE_BYTES) {
         MemoryPressure::High
     } else {
         MemoryPressure::None
@@ -54,7 +57,7 @@ impl DataQueue {
         self.0.is_empty()
     }
 
-    /// Returns the memory that the queue holds, in bytes.
+    /// Returns an upper bound on the memory that the queue holds, in bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.0.len() * SMALL_BUFFER_SIZE
     }
@@ -72,10 +75,14 @@ impl DataQueue {
             bytes = &bytes[count..];
         }
         while !bytes.is_empty() {
-            let buffer = Buffer::from_slice(bytes);
+            let buffer = if self.0.is_empty() && bytes.len() <= MAX_EXACT_BYTES {
+                Buffer::exact(bytes)
+            } else {
+                Buffer::from_slice(bytes)
+            };
             bytes = &bytes[buffer.filled().len()..];
+            QUEUED_BYTES.set(QUEUED_BYTES.get() + buffer.capacity());
             self.0.push_back(buffer);
-            QUEUED_BUFFER_COUNT.set(QUEUED_BUFFER_COUNT.get() + 1);
         }
     }
 
@@ -90,15 +97,15 @@ impl DataQueue {
             if !first.is_empty() {
                 break;
             }
+            QUEUED_BYTES.set(QUEUED_BYTES.get().saturating_sub(first.capacity()));
             self.0.pop_front();
-            QUEUED_BUFFER_COUNT.set(QUEUED_BUFFER_COUNT.get().saturating_sub(1));
         }
         total
     }
 
     pub fn clear(&mut self) {
         if !self.0.is_empty() {
-            QUEUED_BUFFER_COUNT.set(QUEUED_BUFFER_COUNT.get().saturating_sub(self.0.len()));
+            QUEUED_BYTES.set(QUEUED_BYTES.get().saturating_sub(self.0.iter().map(Buffer::capacity).sum()));
             self.0.clear();
         }
     }
@@ -119,12 +126,12 @@ mod tests {
         let bytes: Vec<u8> = (0..50_000).map(|index| (index % 251) as u8).collect();
         let mut queue = DataQueue::default();
         bytes.chunks(7).for_each(|frame| queue.push(frame));
-        assert_eq!(QUEUED_BUFFER_COUNT.get(), 4);
+        assert_eq!(QUEUED_BYTES.get(), 7 + 4 * SMALL_BUFFER_SIZE);
         let mut target = vec![0; 50_000];
         assert_eq!(queue.read(&mut ReadBuf::new(&mut target[..20_000])), 20_000);
         assert_eq!(queue.read(&mut ReadBuf::new(&mut target[20_000..])), 30_000);
         assert!(target == bytes && queue.is_empty());
-        assert_eq!(QUEUED_BUFFER_COUNT.get(), 0);
+        assert_eq!(QUEUED_BYTES.get(), 0);
     }
 
     #[test]
