@@ -147,19 +147,15 @@ impl Graph {
                 ips: pod.ips.clone(),
                 state: state.clone(),
                 policy: pod.policy_name.clone(),
-                inbound: None,
+                inbound: pod.report.as_ref().and_then(Traffic::served_by),
                 store: None,
             };
             if let Some(Ok((report, obstacle))) = metrics {
                 summary.store.clone_from(&report.key_value_store);
                 let seconds = report.seconds.unwrap_or_default();
                 for listener in &report.listeners {
-                    if let Some(MeshListenerName::Inbound(_)) = MeshListenerName::parse(&listener.name) {
-                        summary
-                            .inbound
-                            .get_or_insert_default()
-                            .add(Traffic::from_stats(&listener.traffic, seconds));
-                    } else {
+                    if !matches!(MeshListenerName::parse(&listener.name), Some(MeshListenerName::Inbound(_)))
+                    {
                         node.listeners
                             .entry(listener.name.clone())
                             .or_default()
@@ -311,5 +307,30 @@ impl Graph {
             Some(callee) => *id == callee.name || node.members.contains(&callee.name),
             None => node.namespace != self.namespace,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use top_view::MetricsWindow;
+
+    use super::*;
+    use crate::traffic::testing::{inbound, outbound, pod};
+
+    #[tokio::test]
+    async fn pod_rate_omits_health_checks() {
+        let edges =
+            [inbound("shop/web", "cart", json!({"requests": 60})), outbound("db", json!({"requests": 7}))];
+        let mut survey = MeshSurvey::default();
+        survey.add_pod(pod("cart", 1, "Redirect"), Some(&edges));
+        let listener = MeshListenerName::Inbound("8080");
+        let scrape = format!("sidecar_http_requests_total{{listener=\"{listener}\"}} 500\n# EOF\n");
+        let metrics = Some(Ok(MetricsWindow::default().record(&scrape).unwrap()));
+        let state = PodState { is_ready: true, status: "Running".to_owned(), restarts: 0 };
+        let pods = [("cart-1".to_owned(), PodDetails { state, metrics })].into();
+        let details = NamespaceDetails { pods, conditions: Vec::new() };
+        let (graph, _) = Graph::build("shop", &survey, &[], Some(&details));
+        assert_eq!(graph.nodes["deploy/cart"].pods[0].inbound.unwrap().rate, Some(1.0));
     }
 }

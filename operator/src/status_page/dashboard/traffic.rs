@@ -1,5 +1,6 @@
 //! One set of figures for the calls of the mesh and those of a listener.
 
+use crds::mesh::{Direction, MeshReport};
 use serde::Serialize;
 use top_view::{CounterStats, TrafficStats};
 
@@ -23,6 +24,19 @@ impl Traffic {
     pub(super) fn from_edges(edges: &[&MeshEdge]) -> Self {
         let mut counters = TrafficCounters::default();
         edges.iter().for_each(|edge| counters.add(&edge.traffic.counters));
+        Self::from_mesh(counters)
+    }
+
+    /// Returns the calls that one pod received. Unlike its listeners' metrics, the report omits health checks.
+    pub(super) fn served_by(report: &MeshReport) -> Option<Self> {
+        let mut counters: Option<TrafficCounters> = None;
+        for edge in report.edges.iter().filter(|edge| edge.key.direction == Direction::Inbound) {
+            counters.get_or_insert_default().add(&TrafficCounters::from_edge(edge, report.seconds));
+        }
+        counters.map(Self::from_mesh)
+    }
+
+    fn from_mesh(counters: TrafficCounters) -> Self {
         let summary = counters.summarize();
         let counters = &summary.counters;
         Self {
