@@ -164,7 +164,15 @@ async fn requires_hint(oidc: &OidcClient, endpoints: &IssuerEndpoints) -> bool {
         let client_id = encode_component(&oidc.secrets.client_credentials().id);
         let url = append_query(url.as_str(), &format!("client_id={client_id}"));
         let api = oidc.issuer.api().clone().with_timeout(PROBE_TIMEOUT);
-        api.get(&url).await.is_ok_and(|response| response.status() == StatusCode::BAD_REQUEST)
+        let is_required =
+            api.get(&url).await.is_ok_and(|response| response.status() == StatusCode::BAD_REQUEST);
+        if is_required {
+            tracing::warn!(
+                "the provider rejects a logout without an ID token, so users with a large token stay logged in \
+                 there; put fewer groups in the token"
+            );
+        }
+        is_required
     };
     *endpoints.requires_logout_hint.get_or_init(probe).await
 }
