@@ -181,15 +181,19 @@ impl KernelDestinations {
     }
 }
 
-async fn wait_while_refused(peer: &Arc<TunnelPeer>) {
+/// Tests whether a port accepts connections, without counting a call.
+pub(super) async fn probe(peer: &Arc<TunnelPeer>) -> io::Result<()> {
     let address = peer.target().address.into();
     let tunnel = Some(TunnelRoute { peer, protocol: EdgeProtocol::Tcp, is_health_check: true });
     let target = ConnectTarget { tunnel, ..ConnectTarget::new(&address, None) };
+    probe_half_open(target, PROBE_TIMEOUT).await
+}
+
+async fn wait_while_refused(peer: &Arc<TunnelPeer>) {
     let started = Instant::now();
     loop {
         sleep((started.elapsed() / 8).clamp(MIN_PROBE_INTERVAL, MAX_PROBE_INTERVAL)).await;
-        let probed = probe_half_open(target, PROBE_TIMEOUT).await;
-        if !probed.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+        if !probe(peer).await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
             return;
         }
     }

@@ -18,7 +18,7 @@ use sidecar_net::{
 };
 use tokio::sync::oneshot;
 
-use super::{MeshState, directory::ServicePort, handles::ListenerKey};
+use super::{MeshState, destinations::probe, directory::ServicePort, handles::ListenerKey};
 
 /// The application already counts as connected, so its own connect timeout cannot apply.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -156,10 +156,16 @@ async fn connect_to(
         }
         _ => {}
     }
-    match (dial(state, target, is_http).await, other_ip) {
+    match (dial(state, target.clone(), is_http).await, other_ip) {
         // Had its `connect()` failed, the application would now try the pod's address of the other IP family.
         (Err(error), Some(ip)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            dial(state, TunnelTarget::for_address((ip, destination.port()).into()), is_http).await
+            let other =
+                dial(state, TunnelTarget::for_address((ip, destination.port()).into()), is_http).await?;
+            // A server that has started between the two attempts must see the caller in the family that it chose.
+            match probe(&state.peers.get(target.clone())).await {
+                Ok(()) => dial(state, target, is_http).await,
+                Err(_) => Ok(other),
+            }
         }
         (result, _) => result,
     }
