@@ -100,8 +100,8 @@ test-privileged: ## Run the socket and process tests that create namespaces
 	$(CARGO) test --workspace --lib --test http --test identity --test kv --test l4 --test process privileged::
 
 .PHONY: test-overload
-test-overload: ## Send a mesh ten times the load that fits in the default memory limit (not in `test-all`; needs root)
-	OVERLOAD_LIMIT_MIB=128 OVERLOAD_FACTOR=10 $(CARGO) test --workspace --test identity overload:: -- --test-threads=1
+test-overload: ## Send a mesh ten times the load that fits in the default memory limit (not in `test-all`; needs root and 65,536 open files)
+	ulimit -Sn 65536 && OVERLOAD_LIMIT_MIB=128 OVERLOAD_FACTOR=10 $(CARGO) test --workspace --test identity overload:: -- --test-threads=1
 
 .PHONY: test-long
 test-long: test-images ## Run the cluster scenarios that take minutes each (part of `release`, not of `test-all`)
