@@ -3,6 +3,16 @@ release:
   name: sidecar-operator
   namespace: sidecar-system
 tests:
+- it: has a quota for a system priority class
+  template: templates/resourcequota.yaml
+  set: {priorityClassName: system-cluster-critical}
+  asserts:
+  - equal: {path: "spec.scopeSelector.matchExpressions[0].values", value: [system-cluster-critical]}
+- it: has no quota for other priority classes
+  template: templates/resourcequota.yaml
+  set: {priorityClassName: high}
+  asserts:
+  - hasDocuments: {count: 0}
 - it: has more replicas under load where that is wanted
   template: templates/horizontalpodautoscaler.yaml
   set: {autoscaling.enabled: true, replicas: 3}
