@@ -141,9 +141,8 @@ relay:
 clusterNetworks: []
 
 nodeAgent:
-  # Run a privileged DaemonSet that installs the rules of `capture: Redirect` for pods in namespaces that enforce the
-  # baseline or restricted Pod Security Standard. The release namespace must allow privileged pods. After disabling it,
-  # recreate the pods that used it.
+  # Run a privileged DaemonSet that installs the rules of `capture: Redirect`, so that pods need no privileges. The
+  # release namespace must allow privileged pods. After disabling it, recreate the pods that used it.
   enabled: false
   # Priority class of the node agent's pods. Pods that need the agent cannot start on a node without it.
   priorityClassName: system-node-critical

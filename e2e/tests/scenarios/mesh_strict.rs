@@ -157,6 +157,13 @@ async fn check_failing_probes(ns: &Namespace) -> Result<()> {
 #[tokio::test]
 async fn node_agent_meshes_restricted_namespace() -> Result<()> {
     with_operator_values(&["nodeAgent.enabled=true"], "mesh-agent", async |ns| {
+        // The agent also serves namespaces without a Pod Security label.
+        ns.apply_policy(&mesh_policy("Redirect", json!({}))).await?;
+        ns.apply(&[with_injection_enabled(pod("idle", &["sleep"]))]).await?;
+        ns.wait_for_pod_ready("idle").await?;
+        let idle = ns.kubectl(&["get", "pod", "idle", "-o", "json"], "").await?.require_success()?.stdout;
+        ensure!(idle.contains("--wait") && !idle.contains("NET_ADMIN"), "{idle}");
+
         ns.with_extra_namespace(&[(labels::POD_SECURITY, "restricted")], async |restricted| {
             restricted.apply(&[protocols_service("web", "web")]).await?;
             let mesh = json!({"mode": "Strict", "open": [{"ports": [LOAD_REPORT_PORT, METRICS_PORT]}]});

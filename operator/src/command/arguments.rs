@@ -116,7 +116,7 @@ pub struct RunArgs {
     #[arg(long)]
     pub evict: bool,
 
-    /// Leave the redirect rules of pods in namespaces that forbid NET_ADMIN to the node agent
+    /// Leave redirect rules to the node agent, so that pods do not need NET_ADMIN
     #[arg(long)]
     pub node_agent: bool,
 

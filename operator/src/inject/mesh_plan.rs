@@ -50,7 +50,9 @@ impl MeshPlan {
         let Some(desired) = desired_capture(&policy.spec) else { return Ok(Self::default()) };
         let pod = PodView::new(request.pod);
         let redirect_problem = || {
-            let installer = captured::choose_installer(&pod, request.namespace, request.services, settings);
+            let InjectRequest { namespace, services, .. } = *request;
+            let is_current_image = supported == Some(desired);
+            let installer = captured::choose_installer(&pod, namespace, services, is_current_image, settings);
             installer.err().filter(|_| desired.redirects())
         };
         let (capture, why) = match find_obstacle(&pod, placement) {

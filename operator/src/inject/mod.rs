@@ -100,7 +100,7 @@ pub struct InjectSettings {
     pub bounds: SidecarBounds,
     /// DNS suffix of Service names, such as `cluster.local`.
     pub cluster_domain: String,
-    /// Whether the node agent is installed, which allows redirect rules in namespaces that forbid `NET_ADMIN`.
+    /// Whether the node agent is installed, so that pods get redirect rules without `NET_ADMIN`.
     pub node_agent: bool,
 }
 
@@ -304,9 +304,11 @@ fn inject_opted_in_pod(
     let InjectRequest { namespace, claim_templates, uid, .. } = *request;
     pod.spec.ok_or(InjectError::NoSpec)?;
     conflict::check_pod_supported(pod)?;
-    let plan_traffic = |policy: &SidecarPolicy, placement, mesh: MeshPlan| TrafficPlan {
-        captured: HostCapturePlan::new(request, &policy.spec, placement, &mesh.record, settings),
-        mesh,
+    let plan_traffic = |policy: &SidecarPolicy, image: &str, placement, mesh: MeshPlan| {
+        let is_current_image = mesh::images::is_current(image, policy, settings);
+        let captured =
+            HostCapturePlan::new(request, &policy.spec, placement, &mesh.record, is_current_image, settings);
+        TrafficPlan { captured, mesh }
     };
     let annotations = pod.annotations()?;
     if let (Some(container), Some(recorded)) = (pod.sidecar(), pod.recorded_policy()) {
@@ -345,7 +347,7 @@ fn inject_opted_in_pod(
             ));
         }
         let mesh = MeshPlan::for_injected_pod(request, &policy, template.user)?;
-        let traffic = plan_traffic(&policy, template.placement, mesh);
+        let traffic = plan_traffic(&policy, image, template.placement, mesh);
         warnings.extend(traffic.exemption_warning(pod, &template));
         let decision =
             build_reinjection(pod, container, &policy, &annotations, &template, &traffic, warnings);
@@ -395,7 +397,7 @@ fn inject_opted_in_pod(
         settings,
     )?;
     warnings.extend(mesh.warning());
-    let traffic = plan_traffic(&policy, template.placement, mesh);
+    let traffic = plan_traffic(&policy, image, template.placement, mesh);
     warnings.extend(traffic.captured.warnings.iter().cloned());
     warnings.extend(traffic.exemption_warning(pod, &template));
     let decision = build_full_injection(pod, &policy, template, &profile, &traffic, warnings)?;

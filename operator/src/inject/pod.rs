@@ -123,6 +123,10 @@ impl<'a> PodView<'a> {
         self.annotation(annotations::INJECTED_POLICY)?.as_str()
     }
 
+    pub(super) fn has_runtime_class(&self) -> bool {
+        self.spec.and_then(|spec| spec.get("runtimeClassName")?.as_str()).is_some_and(|name| !name.is_empty())
+    }
+
     pub(super) fn service_account(&self) -> &'a str {
         let spec_str = |key: &str| self.spec?.get(key)?.as_str().filter(|name| !name.is_empty());
         spec_str("serviceAccountName").or_else(|| spec_str("serviceAccount")).unwrap_or("default")

@@ -40,7 +40,7 @@ struct ClusterServices {
     index: Index,
     /// Namespaces whose Services or export annotation could not be read.
     unreadable_namespaces: BTreeSet<String>,
-    /// Whether the node agent is installed. It is looked up only if a namespace needs it.
+    /// Whether the node agent is installed. It is looked up only if a policy uses `Redirect`.
     has_node_agent: bool,
 }
 
@@ -124,13 +124,7 @@ impl ServiceLookup {
                 Err(error) => findings.extend(cluster.mark_unreadable(owner, &error)),
             }
         }
-        let is_restricted = |namespace: &&str| {
-            let info = cluster.index.namespaces.get(&ObjectKey::new("", *namespace));
-            info.is_some_and(|info| !allows_net_admin(&info.labels))
-        };
-        if policies.iter().any(|policy| policy.spec.capture == CaptureMode::Redirect)
-            && namespaces.iter().any(is_restricted)
-        {
+        if policies.iter().any(|policy| policy.spec.capture == CaptureMode::Redirect) {
             cluster.has_node_agent = node_agent::is_installed(client).await;
         }
         findings

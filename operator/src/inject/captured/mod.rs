@@ -146,6 +146,7 @@ impl HostCapturePlan {
         spec: &SidecarPolicySpec,
         placement: SidecarPlacement,
         mesh: &PodMesh,
+        is_current_image: bool,
         settings: &InjectSettings,
     ) -> Self {
         let InjectRequest { namespace, services, .. } = *request;
@@ -154,7 +155,7 @@ impl HostCapturePlan {
         let listeners = spec.listeners().filter(|listener| !listener.is_captured);
         let mut ports = listeners.map(|listener| listener.port).chain(spec.kv.as_ref().map(|kv| kv.port));
         let uses_privileged_ports = ports.any(|port| (1..FIRST_UNPRIVILEGED_PORT).contains(&port));
-        let installer = choose_installer(pod, namespace, services, settings);
+        let installer = choose_installer(pod, namespace, services, is_current_image, settings);
         let mut plan = Self {
             uses_privileged_ports,
             installer: installer.clone().unwrap_or_default(),

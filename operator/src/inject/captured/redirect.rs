@@ -1,8 +1,8 @@
 //! Redirect mode: an init container installs nftables rules that redirect a Service's IPs to the sidecar. The
 //! sidecar listens on otherwise unused ports, so the application can still bind the Service's port numbers.
 //!
-//! In a meshed pod, further rules redirect the cluster's other TCP connections in both directions. Where
-//! `NET_ADMIN` is forbidden, the node agent installs the rules and the init container only waits for them.
+//! In a meshed pod, further rules redirect the cluster's other TCP connections in both directions. If the
+//! cluster has the node agent, it installs the rules and the init container only waits for them.
 
 use std::{
     collections::BTreeMap,
@@ -90,6 +90,7 @@ pub(in crate::inject) fn choose_installer(
     pod: &PodView<'_>,
     namespace: &str,
     services: &dyn ServiceInfoSource,
+    is_current_image: bool,
     settings: &InjectSettings,
 ) -> Result<RuleInstaller, String> {
     if let Some(container) = pod.init_containers().iter().find(|container| is_redirect_container(container)) {
@@ -102,7 +103,11 @@ pub(in crate::inject) fn choose_installer(
     if pod.init_containers().iter().chain(pod.containers()).any(|other| name(other) == REDIRECT_CONTAINER) {
         return Err(format!("the pod already has a container named {REDIRECT_CONTAINER}"));
     }
+    // Many platforms forbid NET_ADMIN without labeling namespaces, so the agent is preferred. However, an older
+    // image may be unable to wait for it, and it cannot reach a runtime that has its own kernel.
+    let suits_agent = is_current_image && !pod.has_runtime_class();
     match services.allows_net_admin(namespace) {
+        true if settings.node_agent && suits_agent => Ok(RuleInstaller::NodeAgent),
         true => Ok(RuleInstaller::InitContainer),
         false if settings.node_agent => Ok(RuleInstaller::NodeAgent),
         false => Err(net_admin_denied_message(namespace)),

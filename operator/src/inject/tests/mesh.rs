@@ -346,6 +346,34 @@ fn restricted_namespace_needs_node_agent() {
 }
 
 #[test]
+fn node_agent_is_preferred_unless_pod_may_not_support_it() {
+    let mut sandboxed = web_pod();
+    sandboxed["spec"]["runtimeClassName"] = "kata".into();
+    let mut pinned = strict();
+    pinned["injection"]["image"] = "example.com/sidecar:old".into();
+    for (spec, pod, suits_agent) in
+        [(strict(), web_pod(), true), (strict(), sandboxed, false), (pinned, web_pod(), false)]
+    {
+        for is_restricted in [false, true] {
+            let mut cluster = Cluster { is_restricted, ..Cluster::new(spec.clone()) };
+            cluster.settings.node_agent = true;
+            let (pod, _) = cluster.admit(&pod);
+            let uses_agent = suits_agent || is_restricted;
+            assert_eq!(redirect_args(&pod).contains("--wait"), uses_agent, "{pod}");
+            assert_eq!(pod.to_string().contains("NET_ADMIN"), !uses_agent, "{pod}");
+        }
+    }
+}
+
+#[test]
+fn installing_node_agent_leaves_redirected_pods_current() {
+    let mut cluster = Cluster::new(strict());
+    let (pod, _) = cluster.admit(&web_pod());
+    cluster.settings.node_agent = true;
+    assert!(!cluster.is_outdated(&pod));
+}
+
+#[test]
 fn node_agent_serves_written_listeners() {
     let tcp = json!([{"name": "cart", "service": {"name": "cart", "port": 7070}}]);
     let mut cluster =
