@@ -3,21 +3,42 @@
 use crds::config::SessionPersistence;
 use hyper::header::HeaderName;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 
 const SUPPORTED_FIELDS: [&str; 4] = ["type", "sessionName", "absoluteTimeout", "cookieConfig"];
 
 /// Returns the session persistence of a rule, and adds a warning for each value that is ignored. Such a value
 /// does not invalidate the rule, because its requests can still be served.
 pub(super) fn parse(value: &Value, warnings: &mut Vec<String>) -> Option<SessionPersistence> {
-    let fields = value.as_object().into_iter().flat_map(|object| object.keys());
-    let unsupported = fields.filter(|field| !SUPPORTED_FIELDS.contains(&field.as_str()));
-    warnings.extend(
-        unsupported.map(|field| format!("sessionPersistence.{field} is not supported and is ignored")),
-    );
-    convert(value)
+    let normalized = value.as_object().map(|fields| Value::Object(normalize(fields, warnings)));
+    convert(normalized.as_ref().unwrap_or(value))
         .map_err(|reason| warnings.push(format!("sessionPersistence is ignored, because {reason}")))
         .ok()
+}
+
+/// Returns the supported fields under the names of Gateway API 1.6. Later versions replace `sessionName` and
+/// `cookieConfig` with `cookie` and `header`.
+fn normalize(fields: &Map<String, Value>, warnings: &mut Vec<String>) -> Map<String, Value> {
+    let is_header = fields.get("type").is_some_and(|kind| kind == "Header");
+    let section = if is_header { "header" } else { "cookie" };
+    let mut warn =
+        |path: &str| warnings.push(format!("sessionPersistence.{path} is not supported and is ignored"));
+    let mut supported = Vec::new();
+    for (field, value) in fields {
+        if SUPPORTED_FIELDS.contains(&field.as_str()) {
+            supported.push((field.as_str(), value.clone()));
+        } else if field != section {
+            warn(field);
+        }
+    }
+    for (field, value) in fields.get(section).and_then(Value::as_object).into_iter().flatten() {
+        match field.as_str() {
+            "name" => supported.push(("sessionName", value.clone())),
+            "lifetimeType" => supported.push(("cookieConfig", json!({"lifetimeType": value}))),
+            _ => warn(&format!("{section}.{field}")),
+        }
+    }
+    supported.into_iter().map(|(field, value)| (field.to_owned(), value)).collect()
 }
 
 fn convert(value: &Value) -> Result<SessionPersistence, String> {
@@ -36,9 +57,26 @@ fn convert(value: &Value) -> Result<SessionPersistence, String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+
+    #[test]
+    fn accepts_cookie_and_header_sections() {
+        for (newer, older) in [
+            (json!({"cookie": {}}), json!({})),
+            (
+                json!({"type": "Header", "header": {"name": "a"}}),
+                json!({"type": "Header", "sessionName": "a"}),
+            ),
+            (
+                json!({"absoluteTimeout": "1h", "cookie": {"name": "a", "lifetimeType": "Permanent"}}),
+                json!({"absoluteTimeout": "1h", "sessionName": "a", "cookieConfig": {"lifetimeType": "Permanent"}}),
+            ),
+        ] {
+            let mut warnings = Vec::new();
+            assert_eq!(parse(&newer, &mut warnings), parse(&older, &mut warnings));
+            assert!(warnings.is_empty(), "{newer}: {warnings:?}");
+        }
+    }
 
     #[test]
     fn warns_about_unsupported_values() {
@@ -46,6 +84,8 @@ mod tests {
             (json!({"idleTimeout": "1m"}), true, "idleTimeout is not supported"),
             (json!({"sessionName": "a; Domain=b"}), false, "is not a valid cookie or header name"),
             (json!({"type": "Header", "sessionName": "Content-Length"}), false, "controls framing"),
+            (json!({"cookie": {"path": "/a"}}), true, "cookie.path is not supported"),
+            (json!({"cookie": {"name": "a; Domain=b"}}), false, "is not a valid cookie or header name"),
             (json!({"type": "Url"}), false, "it is invalid"),
         ] {
             let mut warnings = Vec::new();
