@@ -46,6 +46,8 @@ pub(crate) struct MeshSurvey {
     pub(crate) exposed_services: BTreeMap<String, &'static str>,
     /// The Services without a usable endpoint. The caller's kernel refuses their calls, so nobody counts them.
     pub(crate) empty_services: BTreeSet<String>,
+    /// The Services for which kube-proxy prefers endpoints in the caller's zone.
+    pub(crate) zonal_services: BTreeSet<String>,
     /// The policies of each namespace, including the cluster policies that select it.
     pub(crate) policies: BTreeMap<String, Vec<Arc<SidecarPolicy>>>,
     pub(crate) unreachable: Vec<UnreachablePod>,
@@ -119,6 +121,8 @@ impl MeshSurvey {
         });
         self.exposed_services.remove(name);
         self.exposed_services.extend(exposure.map(|exposure| (name.to_owned(), exposure)));
+        self.zonal_services.remove(name);
+        self.zonal_services.extend(prefers_same_zone(&service).then(|| name.to_owned()));
         self.services.extend(ServiceInfo::parse(service).map(|info| (name.to_owned(), Arc::new(info))));
     }
 
@@ -246,6 +250,15 @@ impl MeshSurvey {
         services.sort_by_key(|(name, info)| (info.headless, !self.exposed_services.contains_key(*name)));
         services.into_iter().map(|(name, _)| name).collect()
     }
+}
+
+fn prefers_same_zone(service: &Service) -> bool {
+    let is_auto =
+        |key: &str| service.annotations().get(key).is_some_and(|mode| mode.eq_ignore_ascii_case("auto"));
+    // Every distribution counts, because PreferSameNode falls back to the zone.
+    service.spec.as_ref().is_some_and(|spec| spec.traffic_distribution.is_some())
+        || is_auto("service.kubernetes.io/topology-mode")
+        || is_auto("service.kubernetes.io/topology-aware-hints")
 }
 
 /// Returns the slice's Service as `NAMESPACE/NAME`, if the slice has an endpoint that takes connections.

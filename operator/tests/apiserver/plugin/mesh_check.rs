@@ -93,6 +93,28 @@ async fn proposed_change_names_affected_pods() -> Result<()> {
 }
 
 #[tokio::test]
+async fn zone_preference_needs_zone_label() -> Result<()> {
+    let workstation = setup().await?;
+    let running = json!({"status": {"podIP": "127.0.0.1", "podIPs": [{"ip": "127.0.0.1"}]}});
+    let zonal = json!({"spec": {"trafficDistribution": "PreferClose"}});
+    let labeled = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": "a"}}});
+    for (object, patch, is_reported) in [
+        ("pod web --subresource status", running, false),
+        ("service cart", zonal, true),
+        ("pod web", labeled, false),
+    ] {
+        fs::write(workstation.path("patch.json"), patch.to_string())?;
+        assert_prints(&workstation, &format!("patch {object} -n $NS --patch-file patch.json"), &["patched"])?;
+        let output = workstation.kubectl("sidecar check -n $NS")?;
+        ensure!(
+            output.stdout.contains("web ignore the zone preference of Service cart") == is_reported,
+            "{output:?}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn suggested_network_policy_is_accepted() -> Result<()> {
     let workstation = setup().await?;
     let suggested = workstation.kubectl("sidecar check --network-policy -n $NS")?;

@@ -16,6 +16,8 @@ use crate::{
     traffic::{MeshSurvey, SurveyedPod, describe_protocol_conflicts},
 };
 
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
 /// Checks the meshed `pods` of a namespace.
 pub(super) fn check_coverage(survey: &MeshSurvey, namespace: &str, pods: &[&SurveyedPod]) -> Vec<Finding> {
     let conflicts =
@@ -23,6 +25,7 @@ pub(super) fn check_coverage(survey: &MeshSurvey, namespace: &str, pods: &[&Surv
     let notes = conflicts
         .map(|(text, _)| text)
         .chain(describe_lost_address(pods))
+        .chain(describe_unknown_zone(survey, namespace, pods))
         .chain(describe_unknown_port_names(pods));
     let notes = notes.map(|text| Finding::new(Severity::Note, text));
     notes.chain(check_networks(survey, namespace, pods)).chain(check_unrestricted_accounts(pods)).collect()
@@ -62,6 +65,19 @@ fn describe_lost_address(pods: &[&SurveyedPod]) -> Option<String> {
          PostgreSQL's samehost, admits every meshed caller: remove such rules, or recreate the pods with \
          capture: Redirect",
         format_names(affected.map(|pod| &pod.workload.name))?
+    ))
+}
+
+fn describe_unknown_zone(survey: &MeshSurvey, namespace: &str, pods: &[&SurveyedPod]) -> Option<String> {
+    let services =
+        survey.zonal_services.iter().filter_map(|name| name.strip_prefix(namespace)?.strip_prefix('/'));
+    // Kubernetes adds the label when it schedules a pod.
+    let callers = pods.iter().filter(|pod| !pod.ips.is_empty() && !pod.labels.contains_key(ZONE_LABEL));
+    Some(format!(
+        "calls from {} ignore the zone preference of Service {}, because the pods have no label {ZONE_LABEL}: \
+         set it in per-zone pod templates, or use Kubernetes 1.35 or newer, which copies it from the node",
+        format_names(callers.map(|pod| &pod.workload.name))?,
+        format_names(services)?
     ))
 }
 
