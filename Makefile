@@ -181,6 +181,10 @@ test-applications: test-images ## Run Redis, NATS, etcd, PostgreSQL, nginx and P
 test-e2e: test-images ## Run the scenario, disruption and uninstall tests on a real cluster
 	e2e/run
 
+.PHONY: test-demo
+test-demo: build ## Run the demo as an unprivileged user with KUBECONFIG and a registry on loopback (not in `test-all`; needs root)
+	e2e/demo-test $(DEBUG)
+
 .PHONY: test-ipv6
 test-ipv6: test-images ## Run the main scenarios on an IPv6-only cluster (not in `test-all`)
 	CLUSTER_IP_FAMILY=ipv6 TESTS="ipv6_only scenarios" e2e/run --apart ipv6 $(IPV6_SCENARIOS)

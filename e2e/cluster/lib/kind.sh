@@ -4,8 +4,6 @@
 # Daemonless engines leave one process running per container, which must not inherit the lock.
 kind_up() {
   mkdir -p "$RUN_DIR/log"
-  BIN=$("$HERE/tools/build" api helm)
-  echo "$BIN" >"$RUN_DIR/bin"
   if kind get clusters 2>/dev/null | grep -qFx "$KIND_CLUSTER"; then
     kind export kubeconfig --name "$KIND_CLUSTER" --kubeconfig "$RUN_DIR/kubeconfig" >&2
   else

@@ -28,6 +28,19 @@ missing_packages() {
   done
 }
 
+# Prints the missing packages that building images needs. Docker or Podman can replace Buildah.
+missing_image_packages() {
+  missing_packages | grep -xE 'busybox-static|ca-certificates' || true
+  [[ -n $(choose_builder) ]] || echo buildah
+}
+
+install_image_packages() {
+  [[ -n $(missing_image_packages) ]] || return 0
+  ((EUID == 0)) || die "building images requires busybox-static, ca-certificates, and a working docker with buildx, podman or buildah" "install the missing packages"
+  mkdir -p "$RUN_DIR/log"
+  install_packages missing_image_packages
+}
+
 print_plan() {
   local missing build
   missing=$(missing_packages | xargs)
@@ -43,9 +56,10 @@ print_plan() {
   ((${CLUSTER_NODES:-1} == 1)) || say "                              links to the other nodes in 10.245.0.0/16 and fd00:10:245::/48"
 }
 
+# install_packages [FUNCTION]: installs the packages that FUNCTION prints; by default, those of a source cluster.
 install_packages() {
   local missing
-  mapfile -t missing < <(missing_packages)
+  mapfile -t missing < <("${1:-missing_packages}")
   ((${#missing[@]})) || return 0
   have apt-get || die "missing packages: ${missing[*]}" "install them (these are Debian package names) and run again"
   say "installing ${missing[*]}"
