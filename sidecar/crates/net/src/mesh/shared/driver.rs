@@ -18,7 +18,7 @@ use socket2::SockRef;
 use super::{Handshake, SharedTunnel, TunnelSet, TunnelStream, session::Session, set::wait_until_delivered};
 use crate::{
     AsyncTcpStream, DeadlineTimer,
-    buffer::{Buffer, LARGE_BUFFER_SIZE},
+    buffer::{Buffer, LARGE_BUFFER_SIZE, SMALL_BUFFER_SIZE},
     data_queue::memory_pressure,
     mesh::TunnelHeader,
     tls::explain_session_error,
@@ -40,6 +40,8 @@ struct SessionIo {
     head: DecodedHead,
     opened: Vec<(StreamId, TunnelHeader)>,
     timer: DeadlineTimer,
+    /// Small until a read has filled it, so that light traffic never needs a large buffer.
+    read_size: usize,
 }
 
 /// Lets rustls write to the socket.
@@ -59,7 +61,13 @@ impl TunnelDriver {
         tls.set_buffer_limit(None);
         let mut session = Session::new(matches!(tls, Connection::Server(_)), handshake.stream_window());
         let timer = DeadlineTimer::new(Duration::ZERO);
-        let mut io = SessionIo { tls, head: DecodedHead::default(), opened: Vec::new(), timer };
+        let mut io = SessionIo {
+            tls,
+            head: DecodedHead::default(),
+            opened: Vec::new(),
+            timer,
+            read_size: SMALL_BUFFER_SIZE,
+        };
         // The first frames may have arrived with the handshake.
         io.decrypt(&mut session)?;
         let tunnel = Arc::new(SharedTunnel { session: Mutex::new(session), socket, handshake });
@@ -139,9 +147,10 @@ impl SessionIo {
         loop {
             // On its own, rustls would read only 4 KiB per system call.
             let mut buffer = None;
-            let count = ready!(socket.poll_read_into(context, || {
-                buffer.insert(Buffer::acquire(LARGE_BUFFER_SIZE)).spare_mut()
-            }))?;
+            let count =
+                ready!(socket.poll_read_into(context, || {
+                    buffer.insert(Buffer::acquire(self.read_size)).spare_mut()
+                }))?;
             let (Some(buffer), 1..) = (&mut buffer, count) else { return Poll::Ready(Err(closed())) };
             session.unanswered_since = None;
             let mut input = &buffer.spare_mut()[..count];
@@ -149,7 +158,8 @@ impl SessionIo {
                 self.tls.read_tls(&mut input)?;
                 self.decrypt(session)?;
             }
-            if count == LARGE_BUFFER_SIZE {
+            if count == self.read_size {
+                self.read_size = LARGE_BUFFER_SIZE;
                 return Poll::Ready(Ok(()));
             }
         }
