@@ -29,7 +29,8 @@ pub enum Detection {
 
 /// Classifies a new connection. The result is `Undecided` only if the client has sent nothing yet.
 pub async fn detect(client: &AsyncTcpStream) -> Detection {
-    match timeout(SILENCE_TIMEOUT, peek(client, |_| ())).await {
+    match timeout(SILENCE_TIMEOUT, peek(client, classify)).await {
+        Ok(Ok(detection @ (Detection::Http | Detection::Opaque))) => detection,
         Ok(_) => detect_when_readable(client).await,
         Err(_) => Detection::Undecided,
     }
