@@ -46,7 +46,7 @@ use top_view::fuzzing as top;
 
 use crate::command::fuzzing as command;
 
-const TARGETS: [NamedFuzzTarget; 38] = [
+const TARGETS: [NamedFuzzTarget; 39] = [
     ("api-keys", auth::api_keys),
     ("chunks", message::chunks),
     ("command-line", command::fuzz_command_line),
@@ -83,6 +83,7 @@ const TARGETS: [NamedFuzzTarget; 38] = [
     ("token", auth::token),
     ("trace", http::trace),
     ("tunnel-header", mesh::tunnel_header),
+    ("tunnel-request", mesh::tunnel_request),
     ("units", fuzz_units),
     ("response-class", http::response_class),
 ];

@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "fuzz targets panic when an invariant is violated")]
 
+use std::time::Instant;
+
 use futures::FutureExt;
+use http2::{Connection, DecodedHead, Event, Settings};
 
 use super::{
     TunnelHeader,
@@ -21,6 +24,21 @@ pub fn tunnel_header(bytes: &[u8]) {
     assert_eq!(bytes.len() - unread, 16 + usize::from(u16::from_be_bytes([bytes[14], bytes[15]])));
     assert!(header.service.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"' && byte != b'\\'));
     assert_eq!(read(&[&header.encode().unwrap(), &b"GET"[..]].concat()), Some((header, 3)));
+}
+
+/// Checks that an accepted CONNECT request survives a round trip. `bytes` is all that a client sends in a tunnel.
+pub fn tunnel_request(bytes: &[u8]) {
+    let read = |mut bytes: &[u8]| {
+        let mut server = Connection::server(Settings::with_max_streams(1), Instant::now());
+        let mut head = DecodedHead::default();
+        while !matches!(server.receive(&mut bytes, &mut head).ok()??, Event::Head { .. }) {}
+        TunnelHeader::from_request(&head).ok()
+    };
+    let Some(header) = read(bytes) else { return };
+    assert!(header.service.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"' && byte != b'\\'));
+    let mut client = Connection::eager_client(Settings::with_max_streams(1), Instant::now());
+    header.send_request(&mut client, [10, 0, 0, 1].into()).unwrap();
+    assert_eq!(read(client.output()), Some(header));
 }
 
 /// Checks that only a ClientHello opens a tunnel, however it is split into packets, and that a request's first
