@@ -33,7 +33,7 @@ pub(crate) use balance::fuzzing;
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 use clap_complete::Shell;
 use sidecar_auth::oauth2_proxy;
-use sidecar_core::{flags::duration, telemetry::log};
+use sidecar_core::{config::on_new_thread, flags::duration, telemetry::log};
 use sidecar_net::wildcard_address;
 use terminal_output::{stderr, stdout};
 
@@ -201,7 +201,13 @@ impl Cli {
     /// Parses the process arguments. If help was requested or the usage is wrong, prints the help or a
     /// one-line error and returns the exit code as `Err`.
     pub fn from_process_args() -> Result<Self, ExitCode> {
-        let mut arguments: Vec<OsString> = std::env::args_os().collect();
+        // The definitions of all commands take about half a megabyte, which this thread would keep.
+        let parsed = on_new_thread(|| Self::parse(std::env::args_os().collect()));
+        sidecar_base::release_free_memory();
+        parsed
+    }
+
+    fn parse(mut arguments: Vec<OsString>) -> Result<Self, ExitCode> {
         let program = program_name(arguments.first());
         if program == SIDECAR_PROGRAM_NAME && is_sidekick_command_line(&arguments) {
             arguments.insert(1, "balance".into());

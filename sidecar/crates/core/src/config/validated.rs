@@ -80,6 +80,12 @@ impl RuntimeConfig {
         }
     }
 
+    /// Replaces the mesh's directory with a copy. The original has spare capacity in every list, and is scattered
+    /// over the parser's memory pages.
+    pub fn compact(&mut self) {
+        self.mesh = self.mesh.as_deref().cloned().map(Arc::new);
+    }
+
     /// Returns the configuration with wildcard addresses that work in this pod, so that one policy suits every
     /// cluster. `wildcard` is the [address that binds to all interfaces](sidecar_net::wildcard_address).
     ///
