@@ -9,8 +9,8 @@ use super::inline_config;
 use crate::runtime;
 
 /// Serves until a signal arrives.
-pub(super) fn execute(arguments: LoginArgs) -> anyhow::Result<()> {
-    let setup = LoginSetup::new(&arguments)?;
+pub(super) fn execute(mut arguments: LoginArgs) -> anyhow::Result<()> {
+    let setup = LoginSetup::new(&mut arguments)?;
     let document = inline_config::to_validated_document(&setup.config, setup.admin_address, |problem| {
         setup.describe_problem_with_flag_name(&arguments, problem)
     })?;

@@ -12,7 +12,7 @@ use crds::config::RedisSessions;
 use redis::{Cmd, cmd};
 use serde::{Deserialize, Serialize};
 use sidecar_base::{problem::Problem, watched_file::sha256_digest};
-use sidecar_net::dns::DnsResolver;
+use sidecar_net::dns::{DnsResolver, SystemDns};
 use tokio::{
     runtime::Handle,
     time::{Instant, sleep},
@@ -73,6 +73,11 @@ impl SessionStore {
         let servers = Servers::new(settings, dns)
             .map_err(|problem| problem.with_path_prefix("oauth2Proxy.redisSessions"))?;
         Ok(Self(Arc::new(RedisClient::new(servers, runtime))))
+    }
+
+    /// Checks the settings and their files without connecting.
+    pub(super) fn validate(settings: &RedisSessions) -> Result<(), Problem> {
+        Servers::new(settings, Arc::new(SystemDns::default())).map(drop)
     }
 
     pub(super) async fn ping(self) -> Result<(), StoreUnavailable> {

@@ -86,8 +86,9 @@ pub struct LoginSetup {
 }
 
 impl LoginSetup {
-    pub fn new(arguments: &LoginArgs) -> anyhow::Result<Self> {
+    pub fn new(arguments: &mut LoginArgs) -> anyhow::Result<Self> {
         let secrets = SecretFiles::from_args(arguments)?;
+        session_store::fall_back_to_cookies(arguments, &secrets.paths);
         let admin_address = config::admin_address(arguments).map_err(|error| anyhow!(error))?;
         let file_server = FileServer::start(&arguments.upstreams)?;
         let config = config::build_config(arguments, &secrets.paths, file_server.as_ref())
@@ -130,9 +131,6 @@ fn flag_for_field(arguments: &LoginArgs, field: &str) -> Option<&'static str> {
         "redirectHosts" => "--whitelist-domain",
         "cookies.path" => "--cookie-path",
         "skipRoutes" => "--skip-auth-route, --skip-auth-regex",
-        "redisSessions.urlsFile" => arguments.redis_urls().0,
-        "redisSessions.caFile" => "--redis-ca-path",
-        "redisSessions.cluster" => "--redis-use-cluster",
         "apiPatterns" => "--api-route",
         "allowedEmails.file" => "--authenticated-emails-file",
         "provider.apiCredentialsFile" if arguments.google_use_application_default_credentials => {

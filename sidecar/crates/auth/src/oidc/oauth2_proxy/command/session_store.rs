@@ -1,4 +1,6 @@
-//! Converts the flags that select where sessions are stored. Performs no I/O.
+//! Converts the flags that select where sessions are stored.
+//!
+//! An invalid value only causes a warning, because earlier releases started with any value.
 
 use crds::config::RedisSessions;
 
@@ -6,6 +8,33 @@ use super::{
     arguments::{LoginArgs, SessionStoreType},
     secrets::SecretPaths,
 };
+use crate::oidc::store::SessionStore;
+
+pub(super) fn is_store_flag(name: &str) -> bool {
+    name == "session-store-type" || name.starts_with("redis-")
+}
+
+/// Selects cookies and adds a warning if the Redis settings are incomplete or invalid.
+pub(super) fn fall_back_to_cookies(arguments: &mut LoginArgs, secrets: &SecretPaths) {
+    if let Err(error) = validate(arguments, secrets) {
+        arguments.session_store_type = SessionStoreType::Cookie;
+        arguments.warnings.push(format!(
+            "storing sessions in cookies instead of Redis, so a copied cookie stays valid after sign-out: {error}"
+        ));
+    }
+}
+
+fn validate(arguments: &LoginArgs, secrets: &SecretPaths) -> Result<(), String> {
+    let Some(settings) = redis_sessions(arguments, secrets)? else { return Ok(()) };
+    SessionStore::validate(&settings).map_err(|problem| {
+        let flag = match problem.path.as_str() {
+            "caFile" => "--redis-ca-path",
+            "cluster" => "--redis-use-cluster",
+            _ => arguments.redis_urls().0,
+        };
+        format!("{flag}: {}; {}", problem.message, problem.remedy)
+    })
+}
 
 /// Returns `None` if sessions are stored in cookies.
 pub(super) fn redis_sessions(
@@ -68,7 +97,8 @@ pub(super) fn store_warnings(arguments: &LoginArgs) -> impl Iterator<Item = Stri
         ("username", arguments.redis_username.is_some(), None),
     ];
     flags.into_iter().filter(|(_, is_set, _)| *is_set).filter_map(move |(name, _, reason)| {
-        let reason = if is_redis { reason? } else { "--session-store-type is not redis" };
+        let reason =
+            if is_redis { reason? } else { "sessions are stored in cookies; see --session-store-type" };
         Some(format!("ignoring --redis-{name}: {reason}"))
     })
 }

@@ -11,6 +11,7 @@ use toml::de::{DeTable, DeValue};
 use super::{
     arguments::WARNING_FLAG,
     normalize::normalize,
+    session_store::is_store_flag,
     unsupported::{Handling, UnsupportedFlag},
 };
 use crate::oidc::oauth2_proxy::list::split_list;
@@ -170,7 +171,10 @@ impl MergedFlags {
                 DeValue::Array(items)
                     if items.len() > 1 && matches!(setting, Setting::Supported(arg) if !is_list(arg)) =>
                 {
-                    return Err(format!("--config: {key} supports only one value; remove the others"));
+                    self.reject(
+                        setting,
+                        format!("--config: {key} supports only one value; remove the others"),
+                    )?;
                 }
                 DeValue::Array(items) => {
                     self.add(
@@ -187,13 +191,22 @@ impl MergedFlags {
     /// Adds a value, which is split at commas if the flag takes a list.
     fn add_text(&mut self, setting: Setting<'_>, value: OsString) -> Result<(), String> {
         let items = match (setting, value.to_str()) {
-            (Setting::Supported(arg), Some(list)) if is_list(arg) => {
-                let items = split_list(list).map_err(|error| format!("--{}: {error}", setting.name()))?;
-                items.into_iter().map(OsString::from).collect()
-            }
+            (Setting::Supported(arg), Some(list)) if is_list(arg) => match split_list(list) {
+                Ok(items) => items.into_iter().map(OsString::from).collect(),
+                Err(error) => return self.reject(setting, format!("--{}: {error}", setting.name())),
+            },
             _ => vec![value],
         };
         self.add(setting, items)
+    }
+
+    /// Reports a malformed value, as a warning for the session store and as an error otherwise.
+    fn reject(&mut self, setting: Setting<'_>, message: String) -> Result<(), String> {
+        if !is_store_flag(setting.name()) {
+            return Err(message);
+        }
+        self.warnings.insert(format!("ignoring an invalid value of {message}"));
+        Ok(())
     }
 
     fn add(&mut self, setting: Setting<'_>, items: Vec<OsString>) -> Result<(), String> {

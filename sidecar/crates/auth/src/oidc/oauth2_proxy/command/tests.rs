@@ -255,7 +255,6 @@ fn rejects_unsupported_or_invalid_settings() {
             "set only one",
         ),
         ("--auth-request-response-mode=form_post", vec![], None, "use query"),
-        ("--session-store-type=redis", vec![], None, "--redis-connection-url: required"),
         ("--cookie-name=a;b", vec![], None, "--cookie-name"),
         ("--http-address=a", vec![], None, "--http-address"),
         ("--upstream=file://a/b", vec![], None, "--upstream"),
