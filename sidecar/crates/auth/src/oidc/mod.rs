@@ -83,7 +83,7 @@ use super::{
 /// The chain grows when a browser keeps sending its original cookie.
 const MAX_REFRESH_CHAIN_LEN: usize = 8;
 
-/// A longer encrypted session is compressed, and then loses an ID token that is only a logout hint. The
+/// A longer encrypted session loses an ID token that is only a logout hint, is compressed, or both. The
 /// response that sets it should fit into nginx's default 4 KB buffer for headers.
 const PREFERRED_SESSION_LEN: usize = 3400;
 
@@ -597,19 +597,20 @@ impl OidcClient {
         compression::decode(&self.decrypt("session", value)?)
     }
 
-    /// Encrypts a session for a cookie. A small one is not compressed, which saves work on every request.
+    /// Encrypts a session for a cookie. Compression is the last resort, because it costs work on every request
+    /// and replicas of earlier releases cannot read the result.
     fn encrypt_session(&self, session: &Session) -> Option<String> {
-        let mut encrypted = self.encrypt("session", &serde_json::to_vec(session).ok()?)?;
-        if encrypted.len() > PREFERRED_SESSION_LEN
-            && let Some(compressed) = compression::compress(session)
-        {
-            encrypted = self.encrypt("session", &compressed)?;
-        }
         let has_hint = session.id_token.is_some() && !self.session_policy.requires_id_token;
-        if has_hint && encrypted.len() > PREFERRED_SESSION_LEN {
-            return self.encrypt_session(&Session { id_token: None, ..session.clone() });
+        let without_hint = has_hint.then(|| Session { id_token: None, ..session.clone() });
+        let variants = || [session].into_iter().chain(&without_hint);
+        let plain = variants().filter_map(|session| serde_json::to_vec(session).ok());
+        let mut encrypted = None;
+        for bytes in plain.chain(variants().filter_map(compression::compress)) {
+            if encrypted.insert(self.encrypt("session", &bytes)?).len() <= PREFERRED_SESSION_LEN {
+                break;
+            }
         }
-        Some(encrypted)
+        encrypted
     }
 
     /// Encrypts a value for the purpose that `label` names.
