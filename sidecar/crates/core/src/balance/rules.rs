@@ -131,7 +131,7 @@ impl From<&HttpListener> for BalancerConfig {
                 .iter()
                 .any(|route| !route.backend_refs.is_empty() || route.mirrors().next().is_some()),
             uses_failover: listener.routes.is_empty() || listener.routes.iter().any(needs_failover),
-            allows_no_live_backend: false,
+            allows_no_live_backend: listener.sites.is_empty(),
             // Without checks, a pending backend would never become healthy.
             initial_health: if health.enabled { health.initial.into() } else { HealthStatus::Unknown },
             health_checks: health
