@@ -24,7 +24,7 @@ pub(super) fn render_tables(survey: &MeshSurvey, edges: &[MeshEdge], omitted_nam
     html! {
         @for (namespace, edges) in &active {
             h2 { "Mesh traffic in " (namespace) }
-            a href=(format!("dashboard#namespace={namespace}")) { "Show the graph" }
+            a id=(format!("graph-{namespace}")) href=(format!("dashboard#namespace={namespace}")) { "Show the graph" }
             (render_table(namespace, edges))
             @let sampled = survey.pods.iter().filter(|pod| pod.namespace() == namespace && pod.is_sampled()).count();
             @if sampled > 0 {

@@ -17,6 +17,14 @@ fn reported_names_stay_text() {
 }
 
 #[test]
+fn graph_anchor_links_to_dashboard() {
+    let mut survey = MeshSurvey::default();
+    survey.add_pod(pod("web", 1, "Redirect"), Some(&[outbound("api", json!({"requests": 1}))]));
+    let html = MeshTraffic::new(&survey, 0).tables.into_string();
+    assert!(html.contains(r#"<a id="graph-shop" href="dashboard#namespace=shop">"#), "{html}");
+}
+
+#[test]
 fn idle_namespace_gets_no_section() {
     let mut survey = MeshSurvey::default();
     survey.add_pod(pod("web", 1, "Redirect"), Some(&[]));
