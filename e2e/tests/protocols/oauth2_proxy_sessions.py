@@ -3,6 +3,7 @@
 Usage: oauth2_proxy_sessions.py SIDECAR OAUTH2_PROXY PORT,PORT... [TEST...]
 """
 
+import contextlib
 import json
 import signal
 import subprocess
@@ -21,6 +22,7 @@ from oauth2_proxy_setups import ISSUER, JSON, OIDC, Setup
 from simulated_providers import CLIENT_ID, Json, Providers, Request, Server, User, claims_of, decode
 
 SIDECAR, OAUTH2_PROXY, PORTS, *TESTS = sys.argv[1:]
+LOGIN = (SIDECAR, "login", "--threads=2")
 PASSWORD = "hunter2"
 TOKENS = "--pass-access-token --pass-authorization-header"
 REDIS = "--session-store-type=redis"
@@ -39,6 +41,7 @@ class Issuer(Providers):
         super().__init__(directory)
         self.groups: list[str] = []
         self.is_client_public = False
+        self.has_logout = False
         self.redeemed: list[str] = []
         self.may_refresh = threading.Event()
         self.may_refresh.set()
@@ -48,6 +51,10 @@ class Issuer(Providers):
 
     def access_token(self, user: User, issuer: str) -> str:
         return self.sign(self.id_claims(user, []))
+
+    def discovery(self, request: Request) -> Json:
+        logout = {"end_session_endpoint": f"{ISSUER}/logout"} if self.has_logout else {}
+        return super().discovery(request) | logout
 
     def is_client(self, request: Request) -> bool:
         if self.is_client_public:
@@ -82,10 +89,15 @@ class LoginTest(unittest.TestCase):
         self.ports = [int(port) for port in PORTS.split(",")]
         self.redis_servers: dict[int, subprocess.Popen[bytes]] = {}
 
-    def start(self, flags: str, command: tuple[str, ...] = (SIDECAR, "login", "--threads=2")) -> int:
-        port = self.ports.pop()
+    def running(
+        self, port: int, flags: str, command: tuple[str, ...] = LOGIN
+    ) -> contextlib.AbstractContextManager[object]:
         setup = Setup(flags, "", f"{OIDC} --cookie-secure=false {flags}", issuer=ISSUER)
-        self.enterContext(run(list(command), [port, 0], setup, self.server, self.directory))
+        return run(list(command), [port, 0], setup, self.server, self.directory)
+
+    def start(self, flags: str, command: tuple[str, ...] = LOGIN) -> int:
+        port = self.ports.pop()
+        self.enterContext(self.running(port, flags, command))
         return port
 
     def log_in(self, port: int, path: str = "/") -> Visitor:
@@ -153,20 +165,40 @@ class Settings(LoginTest):
         ]:
             self.assertEqual(Browser(target).send(path, {"X-Forwarded-Uri": "/hook"})[0].status, expected)
 
-    def test_errors_name_the_flag(self) -> None:
+    def test_limits_config_size(self) -> None:
         (self.directory / "large").write_text("#" * (2**20 + 1))
+        self.assertRaisesRegex(
+            AssertionError, "--config: .* has more than 1048576 bytes", self.start, "--config=$DIR/large"
+        )
+
+    def test_static_upstream_needs_no_backend(self) -> None:
+        port = self.start("--upstream=static://202")
+        self.assertEqual(Visitor(port, self.issuer).open(SITE), {"stopped": 202})
+        self.wait_for_log(port, "id-ada")
+        self.assertNotIn("no live backend", self.log(port))
+
+    def test_invalid_store_settings_fall_back_to_cookies(self) -> None:
+        (self.directory / "list").write_text(f'redis_password = ["{PASSWORD}", "b"]')
         sentinel = f"{REDIS} --redis-use-sentinel --redis-sentinel-connection-urls=redis://127.0.0.1:$FREE_PORT"
         for flags, message in [
-            ("--config=$DIR/large", "--config: .* has more than 1048576 bytes"),
+            ("--config=$DIR/list", "redis_password supports only one value"),
+            ("--session-store-type=memory", "--session-store-type memory: "),
+            ("--redis-use-cluster=maybe", "--redis-use-cluster maybe: "),
+            (f'--redis-cluster-connection-urls="{PASSWORD}', "--redis-cluster-connection-urls: "),
             (REDIS, "--redis-connection-url: required"),
-            (f"{REDIS} --redis-connection-url=http://:{PASSWORD}@127.0.0.1", "--redis-connection-url: .* invalid"),
+            (
+                f"{REDIS} --redis-connection-url=http://:{PASSWORD}@127.0.0.1",
+                "--redis-connection-url: a Redis URL is invalid",
+            ),
             (sentinel, "--redis-sentinel-master-name: required"),
             (f"{sentinel} --redis-sentinel-master-name=a --redis-use-cluster", "--redis-use-cluster: "),
             (f"{sentinel} --redis-sentinel-master-name=a --redis-ca-path=$DIR/none", "--redis-ca-path: "),
         ]:
             port = self.ports[-1]
-            self.assertRaisesRegex(AssertionError, f"exited: .*{message}", self.start, flags)
-            self.assertNotIn(PASSWORD, self.log(port))
+            with self.subTest(flags), self.running(port, flags):
+                self.assertEqual(status(self.log_in(port), "/ready"), 200)
+                self.wait_for_log(port, message)
+                self.assertNotIn(PASSWORD, self.log(port))
 
 
 class Cookies(LoginTest):
@@ -178,6 +210,14 @@ class Cookies(LoginTest):
             self.assert_tokens_arrive(visitors[0])
             ours, theirs = (len(str(visitor.cookies)) for visitor in visitors)
             self.assertLess(ours, theirs)
+
+    def test_session_that_fits_without_logout_hint_is_not_compressed(self) -> None:
+        """Replicas of earlier releases read only uncompressed sessions."""
+        group = "a" * 2000
+        self.issuer.groups = [group]
+        self.issuer.has_logout = True
+        visitor = self.log_in(self.start(""))
+        self.assertIn(len(visitor.cookies["_oauth2_proxy"]), range(len(group), 3400))
 
     def test_uncompressed_cookie_stays_valid(self) -> None:
         for flags in ("", f"{REDIS} --redis-connection-url=redis://127.0.0.1:{self.ports.pop()}"):
