@@ -115,7 +115,7 @@ fn documented_configurations_admit_same_users() -> Result<()> {
 
 #[test]
 fn matches_oauth2_proxy_behind_nginx_and_traefik() -> Result<()> {
-    run_script("oauth2_proxy_subrequests.py", &["nginx", "traefik"], 10, &[])
+    run_script("oauth2_proxy_subrequests.py", &["nginx", "traefik"], 11, &[])
 }
 
 #[test]

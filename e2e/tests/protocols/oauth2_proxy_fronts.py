@@ -7,6 +7,7 @@ import re
 import socket
 import subprocess
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, quote, urlencode, urljoin, urlsplit
@@ -28,6 +29,15 @@ AREAS = {
 MAX_STEPS = 8
 
 
+@dataclass(frozen=True)
+class Layout:
+    """The settings of the fronts that must agree with the login service's flags."""
+
+    prefix: str = "/oauth2"
+    # Whether the login service serves TLS. Only then do subrequests carry the scheme of the visitor's page.
+    uses_tls: bool = False
+
+
 @contextlib.contextmanager
 def serve(command: list[str], port: int, directory: Path) -> Iterator[subprocess.Popen[bytes]]:
     log = directory / f"{port}.log"
@@ -45,8 +55,10 @@ def serve(command: list[str], port: int, directory: Path) -> Iterator[subprocess
             process.kill()
 
 
-def nginx_server(front: str, port: int, login: str, application: str) -> str:
-    on_401 = "=403 /oauth2/sign_in" if front == "nginx-error-page" else "= @start"
+def nginx_server(front: str, port: int, login: str, application: str, layout: Layout) -> str:
+    prefix = layout.prefix
+    scheme = "$http_x_forwarded_proto" if layout.uses_tls else ""
+    on_401 = f"=403 {prefix}/sign_in" if front == "nginx-error-page" else "= @start"
     copies = "".join(
         f"auth_request_set $h{index} $upstream_http_{name.replace('-', '_')}; proxy_set_header {name} $h{index};"
         for index, name in enumerate(COPIED_HEADERS)
@@ -54,18 +66,18 @@ def nginx_server(front: str, port: int, login: str, application: str) -> str:
     client = "proxy_set_header Host $host; proxy_set_header X-Real-IP $remote_addr;"
     areas = "".join(
         f"""
-        location = /oauth2/auth{area} {{
-            proxy_pass {login}/oauth2/auth{query};
+        location = {prefix}/auth{area} {{
+            proxy_pass {login}{prefix}/auth{query};
             {client}
             proxy_set_header X-Forwarded-For $remote_addr;
             proxy_set_header X-Forwarded-Uri $request_uri;
             proxy_set_header X-Forwarded-Method $request_method;
-            proxy_set_header X-Forwarded-Proto ""; # As in ingress-nginx.
+            proxy_set_header X-Forwarded-Proto "{scheme}";
             proxy_set_header Content-Length "";
             proxy_pass_request_body off;
         }}
         location /{area} {{
-            auth_request /oauth2/auth{area};
+            auth_request {prefix}/auth{area};
             error_page 401 {on_401};
             auth_request_set $cookie $upstream_http_set_cookie;
             add_header Set-Cookie $cookie;
@@ -77,22 +89,25 @@ def nginx_server(front: str, port: int, login: str, application: str) -> str:
     return f"""
     server {{
         listen 127.0.0.1:{port};
-        location /oauth2/ {{ proxy_pass {login}; {client} proxy_set_header X-Auth-Request-Redirect $request_uri; }}
-        location @start {{ return 302 $scheme://$host/oauth2/start?rd=$scheme://$host$request_uri; }}
+        location {prefix}/ {{ proxy_pass {login}; {client} proxy_set_header X-Auth-Request-Redirect $request_uri; }}
+        location @start {{ return 302 {scheme or "$scheme"}://$host{prefix}/start?rd={scheme or "$scheme"}://$host$request_uri; }}
         {areas}
     }}"""
 
 
-def add_traefik_site(config: dict[str, Any], front: str, port: int, login: str) -> None:
+def add_traefik_site(config: dict[str, Any], front: str, port: int, login: str, prefix: str) -> None:
     name = f"p{port}"
     has_errors = front == "traefik-errors"
     config["services"][name] = {"loadBalancer": {"servers": [{"url": login}]}}
-    config["routers"][name] = {"entryPoints": [name], "rule": "PathPrefix(`/oauth2/`)", "service": name}
-    config["middlewares"][name] = {"errors": {"status": ["401"], "service": name, "query": "/oauth2/sign_in?rd={url}"}}
+    config["routers"][name] = {"entryPoints": [name], "rule": f"PathPrefix(`{prefix}/`)", "service": name}
+    config["middlewares"][name] = {
+        "errors": {"status": ["401"], "service": name, "query": prefix + "/sign_in?rd={url}"}
+    }
     for area, query in AREAS.items():
         config["middlewares"][f"{name}-{area}"] = {
             "forwardAuth": {
-                "address": login + ("/oauth2/auth" if has_errors else "/") + query,
+                "address": login + (f"{prefix}/auth" if has_errors else "/") + query,
+                "tls": {"insecureSkipVerify": True},
                 "trustForwardHeader": True,
                 "preserveRequestMethod": has_errors,
                 "authResponseHeaders": COPIED_HEADERS,
@@ -109,7 +124,7 @@ def add_traefik_site(config: dict[str, Any], front: str, port: int, login: str) 
 
 @contextlib.contextmanager
 def run_fronts(
-    nginx: str, traefik: str, sites: dict[tuple[str, int], int], application: str, directory: Path
+    nginx: str, traefik: str, sites: dict[tuple[str, int], int], application: str, directory: Path, layout: Layout
 ) -> Iterator[None]:
     """`sites` maps a front and the port of a login service to the port on which that front listens."""
     servers = {}
@@ -120,11 +135,11 @@ def run_fronts(
         "services": {"application": {"loadBalancer": {"servers": [{"url": application}]}}},
     }
     for (front, login_port), port in sites.items():
-        login = f"http://127.0.0.1:{login_port}"
+        login = f"{'https' if layout.uses_tls else 'http'}://127.0.0.1:{login_port}"
         if front.startswith("nginx"):
-            servers[port] = nginx_server(front, port, login, application)
+            servers[port] = nginx_server(front, port, login, application, layout)
         else:
-            add_traefik_site(config, front, port, login)
+            add_traefik_site(config, front, port, login, layout.prefix)
             entry_points.append(port)
     paths = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (directory / "nginx.conf").write_text(
@@ -134,6 +149,9 @@ def run_fronts(
     (directory / "routes.yaml").write_text(json.dumps({"http": config}))
     flags = ["--global.checkNewVersion=false", "--global.sendAnonymousUsage=false"]
     flags += [f"--entryPoints.p{port}.address=127.0.0.1:{port}" for port in entry_points]
+    if layout.uses_tls:
+        flags.append("--serversTransport.insecureSkipVerify")
+        flags += [f"--entryPoints.p{port}.forwardedHeaders.trustedIPs=127.0.0.1" for port in entry_points]
     with (
         serve([nginx, "-p", str(directory), "-e", "stderr", "-c", "nginx.conf"], max(servers), directory),
         serve([traefik, f"--providers.file.filename={directory}/routes.yaml", *flags], entry_points[0], directory),
@@ -156,10 +174,13 @@ class Visitor(Browser):
         self.providers = providers
         self.user = user
         self.scheme = "http"
+        self.cookie_lines: list[str] = []
 
     def send(self, path: str, headers: dict[str, str] | None = None, method: str = "GET") -> tuple[Any, bytes]:
         """Reports the scheme of the current page, as a load balancer that terminates TLS would."""
-        return super().send(path, {"X-Forwarded-Proto": self.scheme} | (headers or {}), method)
+        response, body = super().send(path, {"X-Forwarded-Proto": self.scheme} | (headers or {}), method)
+        self.cookie_lines += response.headers.get_all("Set-Cookie", [])
+        return response, body
 
     def open(self, url: str) -> dict[str, Any]:
         """Returns where the visit ends, and whom the application sees there."""

@@ -7,6 +7,7 @@ import contextlib
 import http.client
 import json
 import re
+import socket
 import subprocess
 import sys
 import tempfile
@@ -139,6 +140,12 @@ def run(command: list[str], ports: list[int], setup: Setup, server: Server, dire
     server.providers.dialect = setup.dialect
     (directory / "config").write_text(expand(setup.config))
     flags = [f"--http-address=127.0.0.1:{ports[0]}", f"--config={directory}/config", *expand(setup.flags).split()]
+    if setup.uses_tls:
+        flags += [
+            f"--https-address=127.0.0.1:{ports[0]}",
+            f"--tls-key-file={server.providers.key_file}",
+            f"--tls-cert-file={server.providers.certificate_file}",
+        ]
     # Provider pages omit the settings that every installation has.
     for key, flag in [("email", "--email-domain=*"), ("upstream", f"--upstream={server.url}/")]:
         if not re.search(rf"(--|\n *|^){key}", setup.flags + "\n" + setup.config):
@@ -164,6 +171,9 @@ def run(command: list[str], ports: list[int], setup: Setup, server: Server, dire
         def is_serving() -> bool:
             assert process.poll() is None, f"{setup.name}: {command[0]} exited: {log.read_text()}"
             with contextlib.suppress(ConnectionError):
+                if setup.uses_tls:
+                    socket.create_connection(("127.0.0.1", ports[0]), TIMEOUT_SECONDS).close()
+                    return True
                 return bool(Browser(ports[0]).send("/robots.txt"))
             return False
 

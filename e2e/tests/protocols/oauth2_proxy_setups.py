@@ -35,6 +35,7 @@ class Setup:
     # Parameters of the authorization request that differ on purpose.
     differing: tuple[str, ...] = ()
     prefix: str = "/oauth2"
+    uses_tls: bool = False
 
 
 VERIFIED = "ada bob eve"
