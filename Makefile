@@ -100,8 +100,9 @@ test-privileged: ## Run the socket and process tests that create namespaces
 	$(CARGO) test --workspace --lib --test http --test identity --test kv --test l4 --test process privileged::
 
 .PHONY: test-overload
-test-overload: ## Send a mesh ten times the load that fits in the default memory limit (not in `test-all`; needs root and 65,536 open files)
-	ulimit -Sn 65536 && OVERLOAD_LIMIT_MIB=128 OVERLOAD_FACTOR=10 $(CARGO) test --workspace --test identity overload:: -- --test-threads=1
+test-overload: ## Send a mesh ten times the load that fits in the default memory limit beside a full store (not in `test-all`; needs root and 20,000 open files, or 65,536 with OVERLOAD_STORED_MIB=0)
+	OVERLOAD_LIMIT_MIB=128 OVERLOAD_STORED_MIB=$${OVERLOAD_STORED_MIB:-64} OVERLOAD_FACTOR=10 \
+		$(CARGO) test --workspace --test identity overload:: -- --test-threads=1 --nocapture
 
 .PHONY: test-long
 test-long: test-images ## Run the cluster scenarios that take minutes each (part of `release`, not of `test-all`)
@@ -281,17 +282,20 @@ bench: ## Benchmark the webhook and sidecar, and compare with HAProxy, nginx and
 
 .PHONY: bench-report
 bench-report: ## Measure every figure in docs/performance.md with release builds (needs root)
-	BENCH_ROUNDS=5 e2e/bench/run headline http-many cache-small cache-memory kv-core kv-identity webhook
-	$(CARGO) bench --profile release --workspace --bench scale -- --quick
-	$(CARGO) bench --profile release --workspace --bench watches
-	e2e/cluster/images
-	TESTS=mesh e2e/run startup:: --nocapture
-	TESTS=scenarios e2e/run route_change_propagates --nocapture
-	TESTS=mesh e2e/run footprint:: --nocapture
+	$(MAKE) --keep-going --jobs=1 bench-local bench-cluster
+
+.PHONY: bench-local
+bench-local: ## Run the part of `bench-report` that needs no cluster
+	BENCH_ROUNDS=$${BENCH_ROUNDS:-5} e2e/bench/run headline http-many cache-small cache-memory kv-core kv-identity webhook operator watches
+
+.PHONY: bench-cluster
+bench-cluster: ## Measure pod startup, route changes and idle memory in a cluster with release images (needs root)
+	IMAGES_BIN= e2e/cluster/images
+	TESTS="mesh scenarios" e2e/run startup:: footprint:: route_change_propagates --nocapture
 
 .PHONY: bench-headline
 bench-headline: ## Run only the benchmarks that compare the sidecar with its peers in docs/performance.md
-	BENCH_ROUNDS=5 e2e/bench/run headline
+	BENCH_ROUNDS=$${BENCH_ROUNDS:-5} e2e/bench/run headline
 
 .PHONY: bench-mesh
 bench-mesh: ## Benchmark two sidecars with mutual TLS, and compare with pairs of HAProxies and Envoys
@@ -307,9 +311,7 @@ bench-l4: ## Benchmark TCP and UDP listeners, and compare with HAProxy and nginx
 
 .PHONY: bench-operator
 bench-operator: ## Benchmark the operator against a real API server with thousands of pods and hundreds of policies
-	$(CARGO) bench --profile release --workspace --bench webhook
-	$(CARGO) bench --profile release --workspace --bench scale
-	$(CARGO) bench --profile release --workspace --bench scale -- --lookups
+	e2e/bench/run webhook operator-large operator-lookups
 
 .PHONY: bench-kv
 bench-kv: ## Benchmark the key-value store: compared with Valkey and Redis, in replicated groups, and its core alone

@@ -90,6 +90,7 @@ impl ControlLoop {
                 _ = heartbeat.tick() => {
                     self.health.record_heartbeat();
                     self.update_health();
+                    sidecar_net::memory::set_stored_bytes(self.services.listeners.kv_service().stored_bytes());
                     self.retry_listeners().await;
                     self.services.listeners.close_unused();
                     // A reload briefly takes many times the size of the configuration.

@@ -170,6 +170,7 @@ impl Services {
     pub(super) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::from_iter(self.identity.describe_missing_or_expired());
         problems.extend(self.listeners.kv_service().replication_warning());
+        problems.extend(sidecar_net::memory::problem().map(str::to_owned));
         problems.extend(self.files.problems());
         problems.extend(self.output.caches.problems());
         problems.extend(self.listeners.problems());

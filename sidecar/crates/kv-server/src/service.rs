@@ -149,6 +149,12 @@ impl KvService {
         self.running.as_ref().is_none_or(|running| *running.ready.borrow())
     }
 
+    /// Returns the memory that keys, values and tombstones take.
+    pub fn stored_bytes(&self) -> u64 {
+        let status = self.running.as_ref().map(|running| running.stats.status());
+        status.map_or(0, |status| (status.used_bytes + status.tombstone_bytes) as u64)
+    }
+
     /// Returns a warning if the store cannot replicate its data.
     pub fn replication_warning(&self) -> Option<String> {
         self.running.as_ref()?.stats.no_peers_reachable_warning()

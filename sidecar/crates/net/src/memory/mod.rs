@@ -28,10 +28,14 @@ const FULL_PERCENT: u8 = 80;
 const CRITICAL_PERCENT: u8 = 90;
 const MIN_MEASURE_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a rejection is reported as a problem.
+const REPORT_PERIOD: Duration = Duration::from_secs(60);
 
 static CGROUP: LazyLock<Option<MemoryCgroup>> = LazyLock::new(MemoryCgroup::for_this_process);
 static PERCENT_USED: AtomicU8 = AtomicU8::new(0);
 static NEXT_MEASUREMENT: Mutex<Option<Instant>> = Mutex::new(None);
+static STORED_BYTES: AtomicU64 = AtomicU64::new(0);
+static LAST_REJECTION: Mutex<Option<(Instant, &str)>> = Mutex::new(None);
 static REJECTIONS: AtomicU64 = AtomicU64::new(0);
 static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
 
@@ -66,6 +70,8 @@ pub fn refresh_level() -> MemoryLevel {
         && *next < Some(Instant::now())
     {
         let (used, limit) = measure(cgroup).unwrap_or((0, u64::MAX));
+        let stored = STORED_BYTES.load(Ordering::Relaxed).min(used).min(limit - 1);
+        let (used, limit) = (used - stored, limit - stored);
         PERCENT_USED.store((used * 100 / limit).min(100) as u8, Ordering::Relaxed);
         // Usage grows by no more than about a byte per nanosecond.
         let interval = Duration::from_nanos(high_threshold(limit).saturating_sub(used));
@@ -79,25 +85,33 @@ pub fn limit() -> Option<u64> {
     CGROUP.as_ref()?.limit()
 }
 
+/// Excludes the key-value store's data from both the usage and the limit. Rejections cannot free that memory, so a
+/// large store would otherwise look like an overload that never ends.
+pub fn set_stored_bytes(bytes: u64) {
+    STORED_BYTES.store(bytes, Ordering::Relaxed);
+}
+
 /// Counts and logs a connection or request that was given up for lack of memory.
 pub fn record_rejection() {
-    REJECTIONS.fetch_add(1, Ordering::Relaxed);
-    if LOG_THROTTLE.should_log() {
-        tracing::warn!(
-            limit_mib = limit().map(|limit| limit >> 20),
-            percent_used = PERCENT_USED.load(Ordering::Relaxed),
-            "rejecting traffic because memory is short; raise the sidecar's memory limit or add replicas"
-        );
-    }
+    record("rejecting traffic because memory is short; raise the sidecar's memory limit or add replicas");
 }
 
 pub(crate) fn record_rejection_at_connection_limit() {
+    record("rejecting traffic at the connection limit; raise the open file limit or add replicas");
+}
+
+fn record(message: &'static str) {
     REJECTIONS.fetch_add(1, Ordering::Relaxed);
+    *LAST_REJECTION.lock() = Some((Instant::now(), message));
     if LOG_THROTTLE.should_log() {
-        tracing::warn!(
-            "rejecting traffic at the connection limit; raise the open file limit or add replicas"
-        );
+        let percent_used = PERCENT_USED.load(Ordering::Relaxed);
+        tracing::warn!(limit_mib = limit().map(|limit| limit >> 20), percent_used, "{message}");
     }
+}
+
+/// Returns the cause and the remedy, if traffic was rejected recently.
+pub fn problem() -> Option<&'static str> {
+    LAST_REJECTION.lock().filter(|(at, _)| at.elapsed() < REPORT_PERIOD).map(|(_, message)| message)
 }
 
 pub fn rejection_count() -> u64 {

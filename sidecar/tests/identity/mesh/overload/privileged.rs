@@ -1,4 +1,4 @@
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use testkit::mesh::{TestMesh, TestService, mesh_config};
 use tokio::{
@@ -40,8 +40,23 @@ enum Outcome {
 
 impl LimitedPair {
     fn start(side: Side, protocol: &str) -> (Self, tokio::net::TcpListener) {
+        Self::with_memory(
+            side,
+            protocol,
+            setting("OVERLOAD_LIMIT_MIB", 40),
+            setting("OVERLOAD_STORED_MIB", 0),
+        )
+    }
+
+    /// Starts a pair whose limited sidecar holds `stored_mib` in its key-value store.
+    fn with_memory(
+        side: Side,
+        protocol: &str,
+        limit_mib: usize,
+        stored_mib: usize,
+    ) -> (Self, tokio::net::TcpListener) {
         sidecar_net::raise_descriptor_limit();
-        let cgroup = MemoryCgroup::new((setting("OVERLOAD_LIMIT_MIB", 40) as u64) << 20);
+        let cgroup = MemoryCgroup::new((limit_mib as u64) << 20);
         let application = TcpSocket::new_v4().unwrap();
         application.bind((pod_ip(1), free_port()).into()).unwrap();
         let mut service = TestService::new("cart", &[application.local_addr().unwrap()]);
@@ -55,6 +70,9 @@ impl LimitedPair {
         let other = start(&mesh, side == Side::Server);
         mesh.wrapper = cgroup.wrapper();
         let limited = start(&mesh, side == Side::Client);
+        if stored_mib > 0 {
+            fill_store(&limited, stored_mib);
+        }
         let pair = Self {
             mesh,
             limited,
@@ -79,6 +97,23 @@ impl LimitedPair {
             (0..100).map(serve).collect::<Option<Vec<_>>>()?;
             (self.limited.metric("sidecar_overload_rejections_total") == before).then_some(())
         });
+    }
+}
+
+fn fill_store(sidecar: &Sidecar, mebibytes: usize) {
+    const VALUE_BYTES: usize = 64_000;
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let mut config: Value = serde_json::from_slice(&std::fs::read(sidecar.config_path()).unwrap()).unwrap();
+    config["kv"] = json!({"port": address.port(), "maxSize": "1Gi"});
+    sidecar.write_config(&config.to_string());
+    retry("the store listens", || TcpStream::connect(address).ok());
+    let mut stream = connect(address);
+    let value = "v".repeat(VALUE_BYTES);
+    for key in 0..(mebibytes << 20) / VALUE_BYTES {
+        let request = format!(
+            "PUT /map?k={key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {VALUE_BYTES}\r\n\r\n{value}"
+        );
+        assert_eq!(send(&mut stream, &request).0, 201);
     }
 }
 
@@ -127,10 +162,22 @@ async fn flood(side: Side, protocol: &str, message: &'static [u8]) -> Vec<String
     assert!(admitted.len() > 300, "only {} calls were admitted: {:?}", admitted.len(), rejected.first());
     assert!(pair.limited.log().contains("rejecting traffic"));
     assert!(pair.limited.metric("sidecar_overload_rejections_total") > admitted.len() as f64);
+    retry("the status reports the overload", || {
+        let (_, status) = testkit::get(pair.limited.admin_address, crds::admin::STATUS_PATH)?;
+        status.contains("rejecting traffic").then_some(())
+    });
+    let counts = format!("admitted {}, rejected {}", admitted.len(), rejected.len());
     calls.shutdown().await;
     drop((admitted, application));
+    let ended = Instant::now();
     pair.wait_for_recovery();
+    println!("{counts}, recovered in {:.1?}", ended.elapsed());
     rejected
+}
+
+#[tokio::test]
+async fn large_store_is_no_overload() {
+    LimitedPair::with_memory(Side::Server, "Http", 320, 256).0.wait_for_recovery();
 }
 
 #[tokio::test]
