@@ -72,8 +72,8 @@ impl Collector for ProcessCollector {
         if let Some(count) = read_status_field("Threads:") {
             encode_gauge(&mut encoder, &THREADS, count)?;
         }
-        if let Ok(descriptors) = fs::read_dir("/proc/self/fd") {
-            encode_gauge(&mut encoder, &OPEN_FDS, descriptors.count() as f64)?;
+        if let Some(count) = count_open_descriptors() {
+            encode_gauge(&mut encoder, &OPEN_FDS, count as f64)?;
         }
         match sidecar_net::max_descriptors() {
             Some(limit) => encode_gauge(&mut encoder, &MAX_FDS, limit as f64),
@@ -92,6 +92,15 @@ fn cpu_seconds() -> Option<f64> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<f64>().ok();
     Some((ticks()? + ticks()?) / TICKS_PER_SECOND)
+}
+
+/// Since Linux 6.2, the count is the directory's size. Listing it charges kernel memory for every entry.
+fn count_open_descriptors() -> Option<u64> {
+    const DIRECTORY: &str = "/proc/self/fd";
+    match fs::metadata(DIRECTORY).ok()?.len() {
+        0 => Some(fs::read_dir(DIRECTORY).ok()?.count() as u64),
+        count => Some(count),
+    }
 }
 
 fn read_status_field(name: &str) -> Option<f64> {
