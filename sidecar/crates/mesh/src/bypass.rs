@@ -10,6 +10,7 @@ use std::{
 };
 
 use crds::mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport, MeshCapture};
+use sidecar_net::memory::{self, MemoryLevel};
 use tokio::task::spawn_blocking;
 
 use super::MeshState;
@@ -43,6 +44,10 @@ impl SocketEntry {
 pub(super) async fn sample(state: &Arc<MeshState>) -> Vec<EdgeKey> {
     // All connections of such a pod pass through the sidecar, which counts them exactly.
     if state.options.capture == MeshCapture::Transparent {
+        return Vec::new();
+    }
+    // With thousands of connections, a sample takes megabytes.
+    if memory::level() >= MemoryLevel::Full {
         return Vec::new();
     }
     let state = Arc::clone(state);
@@ -83,7 +88,8 @@ fn read_sockets() -> Vec<SocketEntry> {
     let tables = SOCKET_TABLES.iter().filter_map(|path| File::open(path).ok());
     let lines = tables
         .flat_map(|table| BufReader::new(table).lines().map_while(Result::ok).take(MAX_SAMPLED_SOCKETS));
-    lines.filter_map(|line| parse_line(&line)).collect()
+    let sockets = lines.filter_map(|line| parse_line(&line));
+    sockets.filter(|socket| socket.state == LISTEN || socket.leaves_pod()).collect()
 }
 
 fn parse_line(line: &str) -> Option<SocketEntry> {
