@@ -13,7 +13,8 @@ pub enum AttemptFailure {
     ConnectFailed,
     /// The backend did not complete the connection or its handshake.
     ConnectTimedOut,
-    /// The mesh's access rules deny the call.
+    /// The backend's sidecar denied the call, because of its access rules or an overload. Other backends are
+    /// tried, but there is no further round.
     Denied,
     /// The backend is at this sidecar's connection limit.
     AtLimit,

@@ -96,7 +96,7 @@ impl AttemptHistory {
     pub(crate) fn record_connect_failure(&mut self, pool: &Rc<ConnectionPool>, error: &io::Error) {
         let failure = match error.kind() {
             io::ErrorKind::TimedOut => AttemptFailure::ConnectTimedOut,
-            io::ErrorKind::PermissionDenied => AttemptFailure::Denied,
+            io::ErrorKind::PermissionDenied | io::ErrorKind::ResourceBusy => AttemptFailure::Denied,
             _ => AttemptFailure::ConnectFailed,
         };
         if pool.backend.tunnel.as_ref().is_some_and(|peer| peer.is_meshed()) {

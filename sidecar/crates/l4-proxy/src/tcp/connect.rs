@@ -198,7 +198,7 @@ impl<'a, 'b> ConnectRace<'a, 'b> {
                     let registration = self.worker.register_connection(backend);
                     return Some(BackendConnection { stream, in_flight, registration, ssl_request_response });
                 }
-                Err(error) if net::mesh::is_denial(&error) => {
+                Err(error) if net::mesh::is_denial(&error) || error.kind() == io::ErrorKind::ResourceBusy => {
                     backend.metrics.record_connect_failure();
                     self.tried.log.record(backend, AttemptFailure::Denied);
                 }

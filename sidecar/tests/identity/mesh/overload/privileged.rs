@@ -161,7 +161,9 @@ async fn flood(side: Side, protocol: &str, message: &'static [u8]) -> Vec<String
     assert!(pair.limited.is_alive(), "the sidecar was killed after {} calls", admitted.len());
     assert!(admitted.len() > 300, "only {} calls were admitted: {:?}", admitted.len(), rejected.first());
     assert!(pair.limited.log().contains("rejecting traffic"));
-    assert!(pair.limited.metric("sidecar_overload_rejections_total") > admitted.len() as f64);
+    let rejections = pair.limited.metric("sidecar_overload_rejections_total") as usize;
+    assert!(rejections > admitted.len());
+    assert!(rejections < rejected.len() * 3 / 2, "retries turned {} calls into {rejections}", rejected.len());
     retry("the status reports the overload", || {
         let (_, status) = testkit::get(pair.limited.admin_address, crds::admin::STATUS_PATH)?;
         status.contains("rejecting traffic").then_some(())
