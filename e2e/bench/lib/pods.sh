@@ -53,7 +53,13 @@ END
   in_namespace "$1-node" nft -f - <<END
 table ip bench {
   counter accepted {}
-  chain forward { type filter hook forward priority 0; tcp flags & (syn | ack) == syn | ack counter name accepted; }
+  counter hellos {}
+  chain forward {
+    type filter hook forward priority 0
+    tcp flags & (syn | ack) == syn | ack counter name accepted
+    # The payload starts with a TLS handshake record that holds a ClientHello.
+    meta l4proto tcp @ih,0,16 0x1603 @ih,40,8 1 counter name hellos
+  }
 }
 END
 }
@@ -74,8 +80,11 @@ route add default via $NODE_IP dev eth0 onlink
 END
 }
 
-# count_tunnels PROGRAM: prints how many TCP connections pods have accepted from each other since the last call.
-count_tunnels() { in_namespace "$1-node" nft reset counter ip bench accepted | awk '$1 == "packets" {print $2}'; }
+# count_tunnels PROGRAM: prints how many TLS handshakes pods have started with each other since the last call.
+count_tunnels() { take_counter "$1" hellos; }
+
+# take_counter PROGRAM accepted|hellos: prints a counter and resets it.
+take_counter() { in_namespace "$1-node" nft reset counter ip bench "$2" | awk '$1 == "packets" {print $2}'; }
 
 # delay_link PROGRAM ROUND_TRIP_MS MB_PER_SECOND: sends all packets between pods through `calls link`.
 delay_link() {

@@ -85,31 +85,34 @@ sample_mesh_handshakes() {
   [[ $1 != ours ]] || SERVICE_IP=${SERVER_IPS[0]} sample_habit "mesh handshakes headless" "$1" "$2" reconnect
 }
 
-# sample_habit FIGURE PROGRAM ROUND CLIENT [FLAG]...: the first round starts with a warm-up.
+# sample_habit FIGURE PROGRAM ROUND CLIENT [FLAG]...: records the new tunnels per 100 calls, after a warm-up.
 sample_habit() {
   (($3 > 1)) || run_calls "$2" "${@:4}" -duration 0.2s
-  sample_handshakes "$@" -rate "$CONNECT_RATE"
-}
-
-# sample_handshakes FIGURE PROGRAM ROUND CLIENT [FLAG]...: records the new tunnels per 100 calls.
-sample_handshakes() {
   count_tunnels "$2" >/dev/null
-  run_calls "$2" "${@:4}"
+  run_calls "$2" "${@:4}" -rate "$CONNECT_RATE"
   sample "$1" "$2" "$3" "$(divide $((100 * $(count_tunnels "$2"))) "${RESULT[0]}")"
 }
 
 # One server with 100 addresses stands in for the pods, so only the client's side is measured.
 measure_mesh_pods() {
-  local program SERVER_IPS=(10.0.1.{1..100})
+  local program earlier latest SERVER_IPS=(10.0.1.{1..100})
   start_pairs
   say "mesh hop, one request per second to ${#SERVER_IPS[@]} pods for $LIGHT_TRAFFIC_SECONDS s"
   for program in "${MESH_PROGRAMS[@]}"; do
-    run_calls "$program" http -duration 2s
+    # Connections and pods both take turns. If their counts had a common factor, each connection, and so each of the
+    # proxy's threads, would reach only some of the pods.
+    run_calls "$program" http -duration 2s -count 7
     start_load "$program-client" -rate 1 -duration "${LIGHT_TRAFFIC_SECONDS}s"
   done
   for program in "${MESH_PROGRAMS[@]}"; do
     finish_load "$program-client"
-    sample_handshakes "mesh pods handshakes" "$program" 1 http -rate 50 -duration 2s -count 1
+    earlier=$(count_tunnels "$program")
+    take_counter "$program" accepted >/dev/null
+    run_calls "$program" http -rate 50 -duration 2s -count 1
+    latest=$(count_tunnels "$program")
+    sample "mesh pods handshakes" "$program" 1 "$(divide $((100 * latest)) "${RESULT[0]}")"
+    sample "mesh pods connects" "$program" 1 "$(divide $((100 * $(take_counter "$program" accepted))) "${RESULT[0]}")"
+    sample "mesh pods total" "$program" 1 $((earlier + latest))
     sample "mesh pods private" "$program" 1 "$(private_mib "$program-client")"
   done
 }
@@ -135,7 +138,7 @@ measure_mesh_callers() {
     sample "mesh callers cpu" "$program" 1 "$(divide "$CPU_US" $((CALLER_PODS * CALLER_BURST_REQUESTS)))"
     sample "mesh callers tunnels" "$program" 1 "$(count_tunnels "$program")"
     sample "mesh callers private" "$program" 1 "$(private_mib "$program-server")"
-    stop_together "${!PID[@]}"
+    stop_all
     remove_namespaces
   done
 }
