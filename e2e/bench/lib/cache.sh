@@ -32,7 +32,8 @@ prepare_cache() {
   start store env HOME="$WORK/store" MINIO_ROOT_USER=bench-user MINIO_ROOT_PASSWORD=not-a-secret-at-all MINIO_BROWSER=off MINIO_UPDATE=off \
     "$WORK/minio" server --quiet --address "127.0.0.1:${PORTS[store]}" "$WORK/store/data"
   await_response store "${PORTS[store]}" /minio/health/ready
-  request_store -X PUT "http://127.0.0.1:${PORTS[store]}/bench"
+  # MinIO reports that it is ready while it still responds with 503.
+  await store request_store -X PUT "http://127.0.0.1:${PORTS[store]}/bench"
   start_script distance "$BENCH/lib/distance.py" "${PORTS[distant]}" "${PORTS[direct]}" "$CACHE_DELAY_MS" "$CACHE_MB_PER_SECOND"
 }
 
@@ -48,7 +49,7 @@ start_script() {
   done
 }
 
-request_store() { curl -sS --fail --retry 10 --retry-max-time 20 -o /dev/null --aws-sigv4 aws:amz:us-east-1:s3 --user bench-user:not-a-secret-at-all "$@" || die "a request to the store failed"; }
+request_store() { curl -sS --fail --max-time 20 -o /dev/null --aws-sigv4 aws:amz:us-east-1:s3 --user bench-user:not-a-secret-at-all "$@"; }
 
 # time_downloads URL [OPTIONS]...: downloads URL repeatedly on one connection, replacing `@` with a counter.
 # Sets TTFB_MS and TOTAL_MS to the medians, excluding the warm-up, and CACHE_STATUS from the last response.
@@ -84,7 +85,7 @@ measure_cache_hit() {
   local round etag not_modified_ms baseline
   start_cache_proxies ours-cache ours-distant
   etag=$(curl -sSI "$(url direct /eight/a)" | sed -n 's/\r$//; s/^ETag: //p')
-  request_store -T "$WORK/files/eight" "$(url store /bench/plain)"
+  request_store -T "$WORK/files/eight" "$(url store /bench/plain)" || die "an upload to the store failed"
   for ((round = 1; round <= ROUNDS; round++)); do
     say "8 MiB from the cache, round $round of $ROUNDS"
     warm_cache ours-cache "/eight/$round"
@@ -178,15 +179,18 @@ measure_cache_memory() {
 
 # Measures peak memory with slow readers of a cached object and concurrent cache fills.
 measure_cache_crowd() {
-  local readers
-  say "50 readers, and 10 concurrent downloads of 1 GiB"
-  start_proxies ours-near
-  warm_cache ours-near /eight/a
-  download_concurrently 50 500k "/eight/a#[1-50]" &
-  readers=$!
-  download_concurrently 10 10M "/huge/crowd-[1-10]"
-  wait "$readers"
-  sample "cache crowd memory" ours 1 "$(peak_rss_mib ours-near)"
+  local round readers
+  for ((round = 1; round <= ROUNDS; round++)); do
+    say "50 readers, and 10 concurrent downloads of 1 GiB, round $round of $ROUNDS"
+    stop ours-near
+    start_proxies ours-near
+    warm_cache ours-near "/eight/$round"
+    download_concurrently 50 500k "/eight/$round#[1-50]" &
+    readers=$!
+    download_concurrently 10 10M "/huge/crowd-$round-[1-10]"
+    wait "$readers"
+    sample "cache crowd memory" ours "$round" "$(peak_rss_mib ours-near)"
+  done
 }
 
 # download_concurrently COUNT RATE PATHS: runs COUNT rate-limited downloads for up to 12 seconds.
