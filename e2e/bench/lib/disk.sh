@@ -95,18 +95,22 @@ measure_cache_disk_miss() {
 }
 
 measure_cache_disk_duckdb() {
-  local python dir=$WORK/files/duck first second
+  local round python dir=$WORK/files/duck first second
   python=$("$REPO/hack/tool" python-clients) || die "the Python clients cannot be installed (see above)"
-  say "DuckDB, twice"
   mkdir -p "$dir"
   "$python" "$BENCH/lib/duck.py" make "$dir"
   touch -d yesterday "$dir"/*
-  start_cache_proxies ours-disk-distant
-  "$python" "$BENCH/lib/duck.py" read "127.0.0.1:${PORTS[ours-disk-distant]}" duck
-  first=$(received_bytes ours-disk-distant)
-  "$python" "$BENCH/lib/duck.py" read "127.0.0.1:${PORTS[ours-disk-distant]}" duck
-  second=$(($(received_bytes ours-disk-distant) - first))
-  sample "cache disk duckdb" ours 1 "$(divide $((100 * second)) "$first")"
+  for ((round = 1; round <= ROUNDS; round++)); do
+    say "DuckDB twice, round $round of $ROUNDS"
+    start_cache_proxies ours-disk-distant
+    "$python" "$BENCH/lib/duck.py" read "127.0.0.1:${PORTS[ours-disk-distant]}" duck
+    first=$(received_bytes ours-disk-distant)
+    "$python" "$BENCH/lib/duck.py" read "127.0.0.1:${PORTS[ours-disk-distant]}" duck
+    second=$(($(received_bytes ours-disk-distant) - first))
+    sample "cache disk duckdb" ours "$round" "$(divide $((100 * second)) "$first")"
+    stop ours-disk-distant
+    find "$WORK/disk" -mindepth 1 -delete
+  done
 }
 
 measure_cache_disk_pods() {

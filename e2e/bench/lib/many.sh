@@ -3,50 +3,53 @@
 # Measures startup time, memory and the CPU cost of checking each backend's health every 5 s.
 
 MANY_PROXIES=(ours haproxy)
-MANY_ROUNDS=1
 # Below the range that free_port allocates from.
 MANY_FIRST_PORT=12000
-MANY_SECONDS=10
+# One health check of every backend.
+MANY_SECONDS=5
 
 measure_many() {
-  local round program layout
+  local program layout
   free_port
   PORTS[many]=$PORT
   render_config many.conf
   start_nginx many many.conf
   await_response many "${PORTS[many]}" /
   ulimit -n "$(ulimit -Hn)"
-  for ((round = 1; round <= MANY_ROUNDS; round++)); do
-    for layout in "1000 backends" "10000 backends" "1000 listeners"; do
-      say "$layout, round $round of $MANY_ROUNDS"
-      for program in $(rotate "$round" "${MANY_PROXIES[@]}"); do run_many "$program" "$round" "${layout#* }" "${layout% *}"; done
-    done
+  for layout in "1000 backends" "10000 backends" "1000 listeners"; do
+    say "$layout"
+    for program in "${MANY_PROXIES[@]}"; do run_many "$program" "${layout#* }" "${layout% *}"; done
   done
-  stop many
 }
 
-# run_many PROGRAM ROUND backends|listeners COUNT
+# run_many PROGRAM backends|listeners COUNT
 run_many() {
-  local begin end deadline=$((SECONDS + 30)) file=$WORK/many-$1.conf port=$MANY_FIRST_PORT command=("${HAPROXY[@]}" -db -f "$WORK/many-$1.conf")
-  "print_many_config_$1" "$3" "$4" "$port" >"$file"
+  local round begin end deadline file=$WORK/many-$1.conf port=$MANY_FIRST_PORT command=("${HAPROXY[@]}" -db -f "$WORK/many-$1.conf")
+  "print_many_config_$1" "$2" "$3" "$port" >"$file"
   if [[ $1 == ours ]]; then
     free_port
     command=("$WORK/sidecar" run --config "$file" --threads "$THREADS" --admin-address "127.0.0.1:$PORT")
   fi
-  begin=${EPOCHREALTIME/./}
-  start "$1" "${command[@]}"
-  until http_get_ok "$port" /; do
-    ((SECONDS < deadline)) || { tail -5 "$WORK/$1.log" >&2; die "$1 did not serve $4 $3 in 30 s"; }
+  for round in 1 2; do
+    stop "$1"
+    deadline=$((SECONDS + 30))
+    begin=${EPOCHREALTIME/./}
+    start "$1" "${command[@]}"
+    until http_get_ok "$port" /; do
+      ((SECONDS < deadline)) || { tail -5 "$WORK/$1.log" >&2; die "$1 did not serve $3 $2 in 30 s"; }
+    done
+    end=${EPOCHREALTIME/./}
+    sample "many $2 $3 ready" "$1" "$round" "$(divide $((end - begin)) 1000)"
   done
-  end=${EPOCHREALTIME/./}
-  sample "many $3 $4 ready" "$1" "$2" "$(divide $((end - begin)) 1000)"
   # Wait for the first health check of every backend.
   sleep 6
-  cpu_begin "$1"
-  sleep "$MANY_SECONDS"
-  cpu_end
-  sample "many $3 $4 checks" "$1" "$2" "$(divide "$CPU_US" "$((MANY_SECONDS * 10000))")"
-  sample "many $3 $4 memory" "$1" "$2" "$(pss_mib "$1")"
+  for round in 1 2; do
+    cpu_begin "$1"
+    sleep "$MANY_SECONDS"
+    cpu_end
+    sample "many $2 $3 checks" "$1" "$round" "$(divide "$CPU_US" "$((MANY_SECONDS * 10000))")"
+    sample "many $2 $3 memory" "$1" "$round" "$(pss_mib "$1")"
+  done
   stop "$1"
 }
 

@@ -25,8 +25,8 @@ measure_small() {
     run_wrk direct "$1" 1
     sample "small $1 rate" direct "$round" "$RATE"
     sample "small $1 p50" direct "$round" "$P50"
+    for program in "${SMALL_PROXIES[@]}"; do sample_memory "small $1 memory" "$program" "$round"; done
   done
-  for program in "${SMALL_PROXIES[@]}"; do sample_memory "small $1 memory" "$program" 1; done
 }
 
 measure_rate() {
