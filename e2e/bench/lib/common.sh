@@ -31,7 +31,7 @@ create_work_dir() {
   trap 'exit 143' TERM HUP
   chmod 755 "$WORK"
   mkdir -p "$RESULTS"
-  : >"$WORK/samples.tsv"
+  : >"$WORK/complete.tsv"
   : >"$WORK/skipped.tsv"
 }
 

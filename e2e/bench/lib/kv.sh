@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Key-value store benchmarks: GET and PUT on loopback compared with Valkey and Redis, clusters of stores on
-# one machine, and the gossip core.
+# Key-value store benchmarks: GET and PUT on loopback compared with Valkey and Redis, and clusters of stores on
+# one machine.
 
 KV_CLIENTS=32
 # Cluster sizes for the propagation and idle benchmarks.
@@ -70,52 +70,37 @@ start_kv_cluster() {
 
 # Measures the time from a PUT on one store until every other store returns the value.
 measure_kv_spread() {
-  local number round report_addresses=()
+  local number round report_addresses
   install -m 755 "${SIDECAR%/*}/workload" "$WORK/workload"
-  start_kv_cluster "$KV_SPREAD_STORES"
-  for ((number = 1; number <= KV_SPREAD_STORES; number++)); do
-    free_port
-    report_addresses+=("127.0.0.1:$PORT")
-    start "beat-$number" env HOSTNAME="member-$number" "$WORK/workload" beat --url "http://127.0.0.1:${PORTS[store-$number]}" --report-port "$PORT"
-  done
   for ((round = 1; round <= ROUNDS; round++)); do
     say "$KV_SPREAD_STORES stores reading each other's writes, round $round of $ROUNDS"
+    start_kv_cluster "$KV_SPREAD_STORES"
+    report_addresses=()
+    for ((number = 1; number <= KV_SPREAD_STORES; number++)); do
+      free_port
+      report_addresses+=("127.0.0.1:$PORT")
+      start "beat-$number" env HOSTNAME="member-$number" "$WORK/workload" beat --url "http://127.0.0.1:${PORTS[store-$number]}" --report-port "$PORT"
+    done
     sleep $((LOAD_SECONDS * 10))
     read -r _ p99 < <(python3 "$BENCH/lib/beats.py" "${report_addresses[@]}") || die "the stores do not see each other's writes"
     sample "kv spread p99" ours "$round" "$p99"
+    stop_all
   done
 }
 
 # Measures the average CPU usage per store in a cluster without writes, as a percentage of one core.
 measure_kv_idle() {
-  local number total=0
+  local round before seconds=$((KV_IDLE_SECONDS / 2))
   say "$KV_IDLE_STORES idle stores, $KV_IDLE_SECONDS s"
   start_kv_cluster "$KV_IDLE_STORES"
   sleep "$KV_IDLE_SECONDS"
-  for ((number = 1; number <= KV_IDLE_STORES; number++)); do
-    cpu_read "${PID[store-$number]}"
-    total=$((total - CPU_NS / 1000))
+  for round in 1 2; do
+    cpu_read "${PID[@]}"
+    before=$CPU_NS
+    sleep "$seconds"
+    cpu_read "${PID[@]}"
+    sample "kv idle cpu" ours "$round" "$(divide $((CPU_NS - before)) $((KV_IDLE_STORES * seconds * 10000000)))"
   done
-  sleep "$KV_IDLE_SECONDS"
-  for ((number = 1; number <= KV_IDLE_STORES; number++)); do
-    cpu_read "${PID[store-$number]}"
-    total=$((total + CPU_NS / 1000))
-  done
-  sample "kv idle cpu" ours 1 "$(awk -v us="$total" -v stores="$KV_IDLE_STORES" -v seconds="$KV_IDLE_SECONDS" 'BEGIN {print us / stores / seconds / 10000}')"
-}
-
-# Benchmarks rounds, bytes and memory of the gossip core, without sockets. The benchmark prints its own table
-# and JSON lines.
-measure_kv_core() {
-  say "kv: building and running the gossip core benchmark"
-  (cd "$REPO" && cargo bench --locked --profile release --workspace --bench figures) | tee "$RESULTS/kv-core.jsonl"
-}
-
-# Benchmarks the operator's identity endpoint. The benchmark prints its own table and writes
-# target/bench/identity.jsonl.
-measure_kv_identity() {
-  say "kv: building and running the identity benchmark"
-  (cd "$REPO" && cargo bench --locked --profile release --workspace --bench identity)
 }
 
 # await_tcp_port NAME PORT

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Load generators: wrk for the maximum rate, h2load for a fixed rate, and curl for large bodies. A single
-# failed request aborts the run, because it invalidates the measurement.
+# failed request fails the case, because it invalidates the measurement.
 
 # rotate ROUND NAMES...: prints NAMES starting with a different one each round, to cancel out ordering bias.
 rotate() {

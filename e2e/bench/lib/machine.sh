@@ -21,11 +21,17 @@ require_packages() {
   "$REPO/hack/install-packages" "${PACKAGES[@]}" || die "packages are missing (see above)"
 }
 
-# Builds the sidecar exactly as `make image` does.
+# require_binaries CASES...: builds the binaries exactly as `make image` does.
 require_binaries() {
+  local name binaries=(sidecar streams workload)
+  for name in "$@"; do
+    [[ -n ${RUST_CASES[$name]:-} ]] || continue
+    binaries+=(operator bench)
+    break
+  done
   SIDECAR=${BENCH_BIN:-}
   if [[ -z $SIDECAR ]]; then
-    (cd "$REPO" && cargo build --release --locked --workspace --no-default-features --bin sidecar --bin streams --bin workload >&2)
+    (cd "$REPO" && cargo build --release --locked --workspace --no-default-features "${binaries[@]/#/--bin=}" >&2)
     SIDECAR=$TARGET/$(rustc -vV | sed -n 's/^host: //p')/release
   fi
   [[ ! -d $SIDECAR ]] || SIDECAR+=/sidecar

@@ -7,6 +7,7 @@ MEMORY_CONNECTIONS=1000
 
 measure_memory() {
   local round program rounds=$((ROUNDS < 3 ? ROUNDS : 3))
+  ulimit -n "$(ulimit -Hn)"
   for ((round = 1; round <= rounds; round++)); do
     say "memory, round $round of $rounds"
     for program in "${MEMORY_PROXIES[@]}"; do
@@ -41,8 +42,8 @@ open_connections() {
 # finish_connections PROGRAM: lets the uploads finish and waits for their responses.
 finish_connections() {
   local reply= pid=$CROWD_PROCESS_PID
-  echo go >&"${CROWD_PROCESS[1]}"
-  read -r -t 60 reply <&"${CROWD_PROCESS[0]}" || true
+  # Redirect first, because bash closes its own descriptors as soon as the process exits.
+  { echo go; read -r -t 60 reply || true; } <&"${CROWD_PROCESS[0]}" >&"${CROWD_PROCESS[1]}"
   [[ $reply == done ]] || { tail -5 "$WORK/crowd.log" >&2; die "$1 did not complete the requests on all $MEMORY_CONNECTIONS connections"; }
   wait "$pid" || true
 }

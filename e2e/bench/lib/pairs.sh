@@ -119,6 +119,7 @@ require_mesh_tls() {
     die "$1 does not use mutual TLS 1.3 with $TLS13_CIPHER: $(grep -E 'Cipher is|error' <<<"$output")"
   key_exchange=$(sed -nE '/^(Negotiated TLS1.3 group|Peer Temp Key): (\w+).*/{s//\2/p;q}' <<<"$output")
   [[ $key_exchange == "${MESH_KEY_EXCHANGE:=$key_exchange}" ]] || die "$1 uses $key_exchange instead of $MESH_KEY_EXCHANGE"
+  echo "$key_exchange" >"$WORK/key-exchange"
 }
 
 # call_from PROGRAM POD CLIENT [FLAG]...: runs `calls` against the Service.

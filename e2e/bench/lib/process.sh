@@ -28,10 +28,7 @@ stop() {
   wait "$pid" 2>/dev/null || true
 }
 
-stop_all() {
-  local name
-  for name in "${!PID[@]}"; do stop "$name"; done
-}
+stop_all() { stop_together "${!PID[@]}"; }
 
 # stop_together NAMES...: like stop, but lets the processes shut down concurrently.
 stop_together() {

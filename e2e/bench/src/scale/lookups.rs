@@ -1,6 +1,6 @@
 //! Measures the mesh's address lookups, with every sidecar connected to one replica.
 
-#[path = "../../tests/apiserver/lookup/fixture.rs"]
+#[path = "../../../../operator/tests/apiserver/lookup/fixture.rs"]
 mod fixture;
 
 use std::{
@@ -11,14 +11,15 @@ use std::{
 use crds::mesh::lookup::{LookupAnswer, LookupKey};
 use futures::{StreamExt, TryStreamExt, stream};
 use kube::Client;
-use testkit::{
-    apiserver::ApiServer,
-    eventually,
-    figures::{self, Measurement, Samples},
-};
+use testkit::{apiserver::ApiServer, eventually};
 
 use self::fixture::{MeshNamespace, SimulatedSidecar};
-use crate::{BenchError, SETTLE_TIME, micros, replica::OperatorProcess};
+use super::{SETTLE_TIME, micros, replica::OperatorProcess};
+use crate::{
+    BenchError,
+    figures::{Measurement, Samples},
+    usage::{self, CpuTimer},
+};
 
 const SERVICES_PER_NAMESPACE: usize = 50;
 const PODS_PER_SERVICE: usize = 2;
@@ -44,7 +45,7 @@ pub(crate) async fn measure(server: &ApiServer, namespace_count: u8) -> Result<V
         identities.push(eventually(STARTUP_TIMEOUT, "an identity", request).await?);
     }
     tokio::time::sleep(SETTLE_TIME).await;
-    let memory_before = figures::resident_memory_mib(replica.pid())?;
+    let memory_before = usage::resident_memory_mib(replica.pid())?;
 
     let mut sidecars = Vec::new();
     for (number, identity) in (1..).zip(&identities) {
@@ -55,7 +56,7 @@ pub(crate) async fn measure(server: &ApiServer, namespace_count: u8) -> Result<V
             sidecars.push(sidecar);
         }
     }
-    let memory_connected = figures::resident_memory_mib(replica.pid())?;
+    let memory_connected = usage::resident_memory_mib(replica.pid())?;
     let mut random = fastrand::Rng::with_seed(1);
     let mut pick = || &destinations[random.usize(..destinations.len())];
     // All destinations but one are subscribed at once, as after a reconnection. The last one is timed.
@@ -64,13 +65,13 @@ pub(crate) async fn measure(server: &ApiServer, namespace_count: u8) -> Result<V
         sidecar.subscribe(keys)?;
         look_up_all(sidecar, &[LookupKey::Cluster]).await?;
     }
-    let cpu_before = figures::cpu_time(replica.pid())?;
+    let timer = CpuTimer::start(replica.pid())?;
     let calls = stream::iter(&mut sidecars).map(|sidecar| look_up_all(sidecar, pick()));
     let samples: Vec<Samples> = calls.buffer_unordered(CONCURRENT_LOOKUPS).try_collect().await?;
     let mut latencies = Samples::default();
     samples.into_iter().for_each(|samples| latencies.extend(samples));
-    let cpu = micros(figures::cpu_time(replica.pid())? - cpu_before) / latencies.len() as f64;
-    let memory = figures::resident_memory_mib(replica.pid())?;
+    let cpu = micros(timer.elapsed()?) / latencies.len() as f64;
+    let memory = usage::resident_memory_mib(replica.pid())?;
 
     let per_sidecar = |mib: f64| (mib - memory_before) * 1024.0 / sidecars.len() as f64;
     let name = |figure: &str| {

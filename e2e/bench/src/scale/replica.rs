@@ -2,8 +2,8 @@
 //! killed on drop.
 
 use std::{
+    env,
     net::{Ipv4Addr, SocketAddr},
-    path::Path,
     process::{Child, Stdio},
     time::Duration,
 };
@@ -49,7 +49,7 @@ impl OperatorProcess {
         std::fs::write(directory.path().join("tls.key"), certified.signing_key.serialize_pem())?;
         let [webhook, identity, admin] =
             [(); 3].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())));
-        let process = kill_on_parent_exit(Path::new(env!("CARGO_BIN_EXE_operator")))
+        let process = kill_on_parent_exit(&env::current_exe()?.with_file_name("operator"))
             .args([
                 "run",
                 "--namespace",
@@ -79,12 +79,12 @@ impl OperatorProcess {
         self.process.id()
     }
 
-    /// Returns the mean time that the webhook's handler took. The rest of the added latency is spent in the API
-    /// server and in transit.
-    pub(crate) async fn mean_admission_secs(&self) -> Result<f64, BenchError> {
+    /// Returns the total seconds that the webhook's handler took, and the number of calls. The rest of the added
+    /// latency is spent in the API server and in transit.
+    pub(crate) async fn admission_totals(&self) -> Result<(f64, f64), BenchError> {
         let page = fetch(self.admin, "/metrics").await?;
         let seconds = metric_sum(&page, "sidecar_operator_webhook_admission_duration_seconds_sum");
-        Ok(seconds / metric_sum(&page, "sidecar_operator_webhook_admission_duration_seconds_count"))
+        Ok((seconds, metric_sum(&page, "sidecar_operator_webhook_admission_duration_seconds_count")))
     }
 
     /// Registers the operator as the mutating webhook for opted-in pods.

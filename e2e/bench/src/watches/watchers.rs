@@ -103,6 +103,7 @@ impl WatcherProcess {
     pub(crate) fn start(kubeconfig: &Path, kind: WatcherKind) -> Result<Self, BenchError> {
         let kind = if kind == WatcherKind::Sidecars { "sidecars" } else { "plain" };
         let process = Command::new(env::current_exe()?)
+            .arg("watches")
             .env(KIND_ENV_VAR, kind)
             .env("KUBECONFIG", kubeconfig)
             .stdin(Stdio::piped())

@@ -16,10 +16,8 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
-use crate::{
-    BenchError,
-    sidecars::{self, SIDECARS_PER_NODE, SidecarFleet},
-};
+use super::sidecars::{self, SIDECARS_PER_NODE, SidecarFleet};
+use crate::BenchError;
 
 const CONFIG_MAP_URL: &str =
     "https://localhost/api/v1/namespaces/shop/configmaps?fieldSelector=metadata.name%3Dsidecar-front";

@@ -1,20 +1,29 @@
-//! Benchmarks the key-value store against its performance targets and prints one JSON line per result. Run
-//! with `cargo bench -p gossip`; pass case names to run a subset.
+//! Benchmarks the key-value store's gossip core. Prints a table and writes `target/bench/kv-core.jsonl`.
 
-#![allow(
-    clippy::expect_used,
-    clippy::print_stdout,
-    reason = "the benchmark prints to stdout and panics on failure"
-)]
+#![allow(clippy::expect_used, reason = "the simulation panics on failure")]
 
-#[path = "../src/simulation/world.rs"]
+#[path = "../../../sidecar/crates/gossip/src/simulation/world.rs"]
 #[allow(dead_code, reason = "the rest is only used by tests")]
 mod world;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    env,
+    io::{self, Write},
+    net::SocketAddr,
+    process::{self, Command},
+    sync::Arc,
+    time::Duration,
+};
 
 use gossip::{Node, NodeSettings, Now, WriteCondition};
+use testkit::checked_stdout;
 use world::World;
+
+use crate::{
+    BenchError,
+    figures::{self, Measurement},
+    usage::{self, CpuTimer},
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -23,41 +32,49 @@ const PUSH_FRAME_KIND: u8 = 11;
 
 const NOW: Now = Now { wall_millis: 1_800_000_000_000, monotonic: Duration::ZERO };
 
-fn main() {
-    let selected: Vec<String> =
-        std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
-    // Run the memory cases first: memory freed by other cases would be reused and missing from the
-    // measurement.
-    let cases: [(&str, fn()); 5] = [
-        ("tombstones", bench_tombstone_memory),
-        ("memory", bench_value_memory),
-        ("idle", bench_idle_traffic),
-        ("repair", bench_repair_traffic),
-        ("spread", bench_propagation),
-    ];
-    for (_, run) in cases
-        .iter()
-        .filter(|(name, _)| selected.is_empty() || selected.iter().any(|selected| selected == name))
-    {
-        run();
-    }
+const MEMORY_ROUNDS: usize = 2;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Only write this many keys, and print the nanoseconds and bytes per key
+    #[arg(long, value_name = "KEYS")]
+    fill: Option<u64>,
+    /// Delete each key after writing it
+    #[arg(long, requires = "fill")]
+    delete: bool,
 }
 
-fn report(case: &str, value: f64, target: f64) {
-    println!("{{\"case\":\"{case}\",\"value\":{value:.2},\"reach\":{target}}}");
+pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
+    if let Some(keys) = options.fill {
+        return fill(keys, options.delete);
+    }
+    let mut measurements = Vec::new();
+    for _ in 0..MEMORY_ROUNDS {
+        measurements.extend(measure_memory()?);
+    }
+    measurements.push(measure_idle_traffic());
+    measurements.extend(measure_repair_traffic());
+    measurements.extend(measure_propagation());
+    figures::report("kv-core", &measurements)
 }
 
 /// Measures the bytes that a node sends per round in a converged group.
-fn bench_idle_traffic() {
+fn measure_idle_traffic() -> Measurement {
     let mut world = start_group(32);
     world.run(60 * SECOND);
     let before = world.network.sent_bytes;
     world.run(50 * SECOND);
-    report("idle: bytes per round per node", (world.network.sent_bytes - before) as f64 / 50.0 / 32.0, 100.0);
+    Measurement::with_target(
+        "idle: traffic per round per node",
+        "B",
+        (world.network.sent_bytes - before) as f64 / 50.0 / 32.0,
+        100.0,
+    )
 }
 
 /// Measures the bytes that two nodes with a million keys exchange to converge again.
-fn bench_repair_traffic() {
+fn measure_repair_traffic() -> Vec<Measurement> {
+    let mut measurements = Vec::new();
     let (original, snapshot) = populated_node_with_snapshot(1_000_000);
     drop(original);
     for (differences, target) in [(1, 2 << 10), (100, 110 << 10), (10_000, 4_608 << 10)] {
@@ -90,55 +107,56 @@ fn bench_repair_traffic() {
         }
         // Count the final step in full.
         last = last.max(world.network.sent_bytes);
-        report(&format!("repair: bytes for {differences} of 1M keys"), (last - before) as f64, target as f64);
+        let name = format!("repair: traffic for {differences} of 1M keys");
+        measurements.push(Measurement::with_target(&name, "B", (last - before) as f64, target as f64));
     }
+    measurements
 }
 
-/// Measures the memory overhead of a tombstone, excluding its key.
-fn bench_tombstone_memory() {
-    const KEYS: u64 = 1_000_000;
-    let before = resident_bytes();
-    let mut node = Node::new(settings(1), NOW);
-    for number in 0..KEYS {
-        node.put(NOW, &key(number), &[0; 84], WriteCondition::Always).expect("store has capacity");
-        node.delete(NOW, &key(number), WriteCondition::Always).expect("store has capacity");
-    }
-    let overhead = (resident_bytes() - before) as f64 / KEYS as f64 - 16.0;
-    report("memory: overhead bytes per tombstone", overhead, 32.0);
+/// Measures the memory overhead of a tombstone and of a 100-byte entry, and the time per write.
+fn measure_memory() -> Result<Vec<Measurement>, BenchError> {
+    let (_, tombstone_bytes) = fill_in_child(&["1000000", "--delete"])?;
+    let (small_nanos, small_bytes) = fill_in_child(&["1000000"])?;
+    let (large_nanos, large_bytes) = fill_in_child(&["10000000"])?;
+    Ok(vec![
+        Measurement::with_target("overhead per tombstone", "B", tombstone_bytes - 16.0, 32.0),
+        Measurement::with_target("1M keys: overhead per key", "B", small_bytes - 100.0, 120.0),
+        Measurement::with_target("10M keys: overhead per key", "B", large_bytes - 100.0, 120.0),
+        Measurement::new("1M keys: CPU per put", "ns", small_nanos),
+        Measurement::new("10M keys: CPU per put", "ns", large_nanos),
+        Measurement::with_target("10M keys: CPU per put, relative to 1M", "", large_nanos / small_nanos, 1.0),
+    ])
 }
 
-/// Measures the memory overhead and write time per 100-byte entry, and whether either grows with ten times as
-/// many keys.
-fn bench_value_memory() {
-    let mut baseline = None;
-    for keys in [1_000_000, 10_000_000] {
-        let before = resident_bytes();
-        let start = thread_cpu_nanos();
-        let node = populated_node(keys);
-        let per_key = (
-            (thread_cpu_nanos() - start) as f64 / keys as f64,
-            (resident_bytes() - before) as f64 / keys as f64 - 100.0,
-        );
-        drop(node);
-        let millions = keys / 1_000_000;
-        let (time, memory) = *baseline.get_or_insert((per_key.0, 120.0));
-        report(&format!("memory: overhead bytes per key, {millions}M keys"), per_key.1, memory);
-        report(&format!("memory: ns per put, {millions}M keys"), per_key.0, time);
-    }
+/// Runs [`fill`] in a new process, which has no freed memory to reuse.
+fn fill_in_child(arguments: &[&str]) -> Result<(f64, f64), BenchError> {
+    let output =
+        checked_stdout(Command::new(env::current_exe()?).args(["kv-core", "--fill"]).args(arguments))?;
+    let (nanos, bytes) = output.split_once(' ').ok_or("the child process printed no result")?;
+    Ok((nanos.parse()?, bytes.parse()?))
+}
+
+fn fill(keys: u64, delete: bool) -> Result<(), BenchError> {
+    let before = usage::resident_memory_mib(process::id())?;
+    let timer = CpuTimer::start(process::id())?;
+    let _node = populated_node(keys, delete);
+    let nanos = timer.elapsed()?.as_nanos() as f64;
+    let bytes = (usage::resident_memory_mib(process::id())? - before) * f64::from(1 << 20);
+    Ok(writeln!(io::stdout(), "{} {}", nanos / keys as f64, bytes / keys as f64)?)
 }
 
 /// Measures the rounds that anti-entropy alone needs to deliver one write to 10,000 nodes.
-fn bench_propagation() {
+fn measure_propagation() -> Vec<Measurement> {
     const NODES: usize = 10_000;
     let mut world = start_group(NODES);
     world.run(40 * SECOND);
     world.network.dropped_frame_kind = Some(PUSH_FRAME_KIND);
+    let mut measurements = Vec::new();
     for (loss_permille, case, target) in [
         (0, "spread: rounds to 10,000 nodes", 0.9 * (NODES as f64).log2()),
         (300, "spread: rounds to 10,000 nodes, 30 % of rounds lost", 17.0),
     ] {
         world.network.round_loss_permille = loss_permille;
-        let mut rounds = Vec::new();
         for write in 0..5u8 {
             let key = [write, (loss_permille > 0).into()];
             let first = world.rng.usize(..NODES);
@@ -149,10 +167,10 @@ fn bench_propagation() {
             while !(0..NODES).all(|host| has_value(&world, host, &key, 1)) {
                 world.run(SECOND / 10);
             }
-            rounds.push((world.now - start).as_secs_f64());
+            measurements.push(Measurement::with_target(case, "", (world.now - start).as_secs_f64(), target));
         }
-        report(case, rounds.iter().sum::<f64>() / rounds.len() as f64, target);
     }
+    measurements
 }
 
 /// Starts a group. The first node starts early, so that the others have a peer to sync with.
@@ -194,29 +212,21 @@ fn key(number: u64) -> [u8; 16] {
     key
 }
 
-fn populated_node(keys: u64) -> Node {
+fn populated_node(keys: u64, delete: bool) -> Node {
     let mut node = Node::new(settings(1), NOW);
     for number in 0..keys {
         node.put(NOW, &key(number), &[0; 84], WriteCondition::Always).expect("store has capacity");
+        if delete {
+            node.delete(NOW, &key(number), WriteCondition::Always).expect("store has capacity");
+        }
     }
     node
 }
 
 fn populated_node_with_snapshot(keys: u64) -> (Node, Vec<u8>) {
-    let node = populated_node(keys);
+    let node = populated_node(keys, false);
     let mut snapshot = node.begin_snapshot(NOW);
     let mut bytes = Vec::new();
     while !node.write_snapshot(&mut snapshot, &mut bytes).expect("no tombstones are collected") {}
     (node, bytes)
-}
-
-/// Returns this thread's CPU time in nanoseconds, which excludes other load on the machine.
-fn thread_cpu_nanos() -> u64 {
-    let numbers = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
-    numbers.split(' ').next().and_then(|number| number.parse().ok()).expect("a number")
-}
-
-fn resident_bytes() -> usize {
-    let pages = std::fs::read_to_string("/proc/self/statm").expect("Linux");
-    pages.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number of pages") * 4096
 }

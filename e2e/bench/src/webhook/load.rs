@@ -15,12 +15,12 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
-use testkit::figures::Samples;
 use tokio::{net::TcpStream, task::JoinSet};
 use tokio_rustls::TlsConnector;
 use tower::ServiceExt;
 
-use crate::{BenchError, review, server::ServerProcess};
+use super::{review, server::ServerProcess};
+use crate::{BenchError, figures::Samples};
 
 /// About as many connections as a few API servers keep open.
 const CONNECTIONS: usize = 4;

@@ -12,7 +12,6 @@ use rustls::{
     client::{Resumption, WantsClientCert},
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, pem::PemObject},
 };
-use testkit::figures::Samples;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},
@@ -21,7 +20,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use crate::BenchError;
+use crate::{BenchError, figures::Samples};
 
 /// Number of sidecars per node, which share a source address.
 pub(crate) const SIDECARS_PER_NODE: usize = 50;

@@ -101,6 +101,7 @@ pub(crate) struct IdentityServerProcess {
 impl IdentityServerProcess {
     pub(crate) fn start(api_server: SocketAddr) -> Result<Self, BenchError> {
         let mut process = Command::new(env::current_exe()?)
+            .arg("identity")
             .env(API_SERVER_ENV_VAR, format!("https://{api_server}"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

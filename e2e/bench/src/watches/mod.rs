@@ -1,51 +1,41 @@
 //! Measures the API server load caused by the watches of 1,000 sidecars, compared with as many plain clients,
 //! both when idle and across an API server restart. Prints a table and writes `target/bench/watches.jsonl`.
 //!
-//! Run with `cargo bench --workspace --profile release --bench watches`. The watchers run in a separate
-//! process, so only the API server's CPU time is measured.
+//! The watchers run in a separate process, so only the API server's CPU time is measured.
 
 mod watchers;
 
-use std::{
-    env,
-    error::Error,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use testkit::{
-    apiserver::ApiServer,
-    figures::{self, Measurement},
-};
+use testkit::apiserver::ApiServer;
 use watchers::{SIDECAR_COUNT, WATCH_COUNT, WatcherKind, WatcherProcess};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-type BenchError = Box<dyn Error + Send + Sync>;
+use crate::{
+    BenchError,
+    figures::{self, Measurement},
+    usage::{self, CpuTimer},
+};
 
 /// Prefix of the result names, and the name of the output file.
 const BENCH_NAME: &str = "watches";
 
-const IDLE_PERIOD: Duration = Duration::from_secs(30);
+const IDLE_PERIOD: Duration = Duration::from_secs(15);
 /// Maximum time for all watches to be established.
 const WATCH_SETUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Load that a set of watchers puts on the API server.
 struct ApiServerLoad {
     connections: f64,
-    /// CPU usage while idle, as a percentage of one core.
-    idle_cpu_percent: f64,
+    /// CPU usage while idle, as a percentage of one core, in two periods.
+    idle_cpu_percent: [f64; 2],
     /// CPU time used from the restart until all watches are re-established.
     restart_cpu_time: Duration,
     recovery_time: Duration,
 }
 
-fn main() -> Result<(), BenchError> {
+pub(crate) fn run() -> Result<(), BenchError> {
     if let Some(kind) = WatcherKind::from_env() {
         return watchers::watch(kind);
-    }
-    if !env::args().any(|argument| argument == "--bench") {
-        return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut server = ApiServer::start()?;
@@ -55,14 +45,18 @@ fn main() -> Result<(), BenchError> {
     }
     let [sidecars, plain] = &loads[..] else { return Err("expected exactly two measurements".into()) };
     let name = |metric: &str| format!("{SIDECAR_COUNT} sidecars: {metric}");
-    let figures = [
-        Measurement::with_baseline(&name("connections"), "", sidecars.connections, plain.connections),
+    let idle = |period: usize| {
         Measurement::with_baseline(
             &name("API server CPU, idle"),
             "%",
-            sidecars.idle_cpu_percent,
-            plain.idle_cpu_percent,
-        ),
+            sidecars.idle_cpu_percent[period],
+            plain.idle_cpu_percent[period],
+        )
+    };
+    let figures = [
+        Measurement::with_baseline(&name("connections"), "", sidecars.connections, plain.connections),
+        idle(0),
+        idle(1),
         Measurement::with_baseline(
             &name("CPU for a restart"),
             "s",
@@ -83,17 +77,18 @@ async fn measure(server: &mut ApiServer, kind: WatcherKind) -> Result<ApiServerL
     let watchers = WatcherProcess::start(server.kubeconfig(), kind)?;
     wait_for_watches(server).await?;
     let connections = watchers.socket_count()? as f64;
-    let before = figures::cpu_time(server.pid())?;
-    tokio::time::sleep(IDLE_PERIOD).await;
-    let idle_cpu_percent =
-        (figures::cpu_time(server.pid())? - before).as_secs_f64() / IDLE_PERIOD.as_secs_f64() * 100.0;
+    let mut idle_cpu_percent = [0.0; 2];
+    for percent in &mut idle_cpu_percent {
+        *percent = usage::cpu_percent(server.pid(), IDLE_PERIOD).await?;
+    }
     let started = Instant::now();
     server.restart()?;
+    let timer = CpuTimer::start(server.pid())?;
     wait_for_watches(server).await?;
     Ok(ApiServerLoad {
         connections,
         idle_cpu_percent,
-        restart_cpu_time: figures::cpu_time(server.pid())?,
+        restart_cpu_time: timer.elapsed()?,
         recovery_time: started.elapsed(),
     })
 }
@@ -104,7 +99,7 @@ async fn wait_for_watches(server: &ApiServer) -> Result<(), BenchError> {
     let start = Instant::now();
     loop {
         let page =
-            client.request_text(http::Request::get("/metrics").body(Vec::new())?).await.unwrap_or_default();
+            client.request_text(hyper::Request::get("/metrics").body(Vec::new())?).await.unwrap_or_default();
         let watches = page.lines().filter(|line| {
             line.starts_with("apiserver_longrunning_requests{")
                 && line.contains("verb=\"WATCH\"")

@@ -100,6 +100,7 @@ impl ServerProcess {
             ServerKind::Webhook { policies } => policies.to_string(),
         };
         let mut process = Command::new(env::current_exe()?)
+            .arg("webhook")
             .env(SERVER_ENV_VAR, name)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -2,22 +2,21 @@
 //! process. The baseline is the same listener with a precomputed response. Prints a table and writes
 //! `target/bench/webhook.jsonl`.
 //!
-//! Run with `cargo bench -p operator --profile release --bench webhook`. Baseline and webhook runs alternate,
-//! so that a noisy neighbor affects both equally.
+//! Baseline and webhook runs alternate, so that a noisy neighbor affects both equally.
 
 mod load;
 mod review;
 mod server;
 
-use std::{env, error::Error, time::Duration};
+use std::time::Duration;
 
 use server::{ServerKind, ServerProcess};
-use testkit::figures::{self, Measurement, Samples};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-type BenchError = Box<dyn Error + Send + Sync>;
+use crate::{
+    BenchError,
+    figures::{self, Measurement, Samples},
+    usage::{self, CpuTimer},
+};
 
 /// Prefix of the measurement names, and the name of the result file.
 const BENCH_NAME: &str = "webhook";
@@ -30,16 +29,16 @@ const REQUESTS_PER_SECOND: u32 = 500;
 const FEW_POLICIES: ServerKind = ServerKind::Webhook { policies: 5 };
 const MANY_POLICIES: ServerKind = ServerKind::Webhook { policies: 500 };
 
-fn main() -> Result<(), BenchError> {
+pub(crate) fn run() -> Result<(), BenchError> {
     if let Some(kind) = ServerKind::from_env() {
         return server::serve(kind);
     }
-    if !env::args().any(|argument| argument == "--bench") {
-        return Ok(());
-    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut measurements = runtime.block_on(measure_in_process())?;
-    measurements.extend(runtime.block_on(measure_over_tls())?);
+    let mut measurements = Vec::new();
+    for _ in 0..ROUNDS {
+        measurements.extend(runtime.block_on(measure_in_process())?);
+        measurements.extend(runtime.block_on(measure_over_tls())?);
+    }
     figures::report(BENCH_NAME, &measurements)
 }
 
@@ -51,12 +50,11 @@ async fn measure_in_process() -> Result<Vec<Measurement>, BenchError> {
         load::send_in_process(&router, &body).await?;
     }
     let mut samples = Samples::default();
-    let cpu = figures::cpu_time(std::process::id())?;
+    let timer = CpuTimer::start(std::process::id())?;
     for _ in 0..IN_PROCESS_ITERATIONS {
         samples.push(load::send_in_process(&router, &body).await?);
     }
-    let cpu =
-        (figures::cpu_time(std::process::id())? - cpu).as_secs_f64() * 1e6 / IN_PROCESS_ITERATIONS as f64;
+    let cpu = timer.elapsed()?.as_secs_f64() * 1e6 / IN_PROCESS_ITERATIONS as f64;
     Ok(vec![
         Measurement::new("in process: latency p50", "us", samples.percentile(50.0)),
         Measurement::new("in process: latency p99", "us", samples.percentile(99.0)),
@@ -68,7 +66,7 @@ async fn measure_in_process() -> Result<Vec<Measurement>, BenchError> {
 struct ServerStats {
     samples: Samples,
     cpu: Duration,
-    rates: Samples,
+    rate: f64,
 }
 
 async fn measure_over_tls() -> Result<Vec<Measurement>, BenchError> {
@@ -81,19 +79,15 @@ async fn measure_over_tls() -> Result<Vec<Measurement>, BenchError> {
     for child in &children {
         load::run_at_fixed_rate(child, REQUESTS_PER_SECOND, Duration::from_secs(1)).await?;
     }
-    for _ in 0..ROUNDS {
-        for (child, stats) in children.iter().zip(&mut stats) {
-            let before = figures::cpu_time(child.pid())?;
-            stats.samples.extend(load::run_at_fixed_rate(child, REQUESTS_PER_SECOND, ROUND_DURATION).await?);
-            stats.cpu += figures::cpu_time(child.pid())? - before;
-        }
+    for (child, stats) in children.iter().zip(&mut stats) {
+        let timer = CpuTimer::start(child.pid())?;
+        stats.samples = load::run_at_fixed_rate(child, REQUESTS_PER_SECOND, ROUND_DURATION).await?;
+        stats.cpu = timer.elapsed()?;
     }
     let resident =
-        [figures::resident_memory_mib(children[0].pid())?, figures::resident_memory_mib(children[1].pid())?];
-    for _ in 0..ROUNDS {
-        for (child, stats) in children.iter().zip(&mut stats) {
-            stats.rates.push(load::run_closed_loop(child, Duration::from_secs(1)).await?);
-        }
+        [usage::resident_memory_mib(children[0].pid())?, usage::resident_memory_mib(children[1].pid())?];
+    for (child, stats) in children.iter().zip(&mut stats) {
+        stats.rate = load::run_closed_loop(child, Duration::from_secs(1)).await?;
     }
     let [baseline, webhook, many_policies] = &mut stats;
     let cpu = |stats: &ServerStats| stats.cpu.as_secs_f64() * 1e6 / stats.samples.len() as f64;
@@ -127,12 +121,7 @@ async fn measure_over_tls() -> Result<Vec<Measurement>, BenchError> {
             resident[1],
             30e6 / f64::from(1 << 20),
         ),
-        Measurement::with_baseline(
-            "TLS, as fast as it goes: pods",
-            "1/s",
-            webhook.rates.percentile(50.0),
-            baseline.rates.percentile(50.0),
-        )
-        .higher_is_better(),
+        Measurement::with_baseline("TLS, as fast as it goes: pods", "1/s", webhook.rate, baseline.rate)
+            .higher_is_better(),
     ])
 }
