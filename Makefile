@@ -58,6 +58,10 @@ test: ## Run lint and the unit, socket, process, chart and API server tests (no 
 test-all: ## Run `test`, then the real-server, fault, sanitizer, cluster and disruption tests (needs root on Debian)
 	hack/test $(FIRST_TIER) $(SERVERS) test-e2e
 
+.PHONY: qualify
+qualify: ## Run every suite that .ci/run leaves out, or those in QUALIFY, unless it has passed on this commit (needs root; takes hours)
+	@hack/qualify $(QUALIFY)
+
 .PHONY: test-unit
 test-unit: ## Run the Rust tests of `test`, without lint
 	hack/test build-tests test-local+test-api
@@ -178,6 +182,10 @@ test-scenarios: test-images ## Start a real cluster, run the scenarios and tear 
 test-applications: test-images ## Run Redis, NATS, etcd, PostgreSQL, nginx and Prometheus without the mesh and in both modes (`test-all` runs only Strict)
 	TESTS=scenarios e2e/run applications::
 
+.PHONY: test-disruptions
+test-disruptions: test-images ## Run the disruption and uninstall tests on a real cluster
+	TESTS="disruptions uninstall" e2e/run
+
 .PHONY: test-e2e
 test-e2e: test-images ## Run the scenario, disruption and uninstall tests on a real cluster
 	e2e/run
@@ -231,6 +239,7 @@ lint: ## Check formatting, lints, imports, licenses, scripts, workflows, Go and 
 	hack/with-tools hack/check-imports
 	hack/check-licenses
 	hack/check-shell
+	hack/test-qualify
 	hack/with-tools hack/check-go-python
 	hack/check-generated
 	hack/with-tools hack/check-docs
@@ -273,7 +282,7 @@ test-publish: ## Package, publish and sign a release with a registry on loopback
 	deploy/test-publish
 
 .PHONY: test-release
-test-release: release ## Install the release outside the checkout: from its archive, from git and into a cluster (not in `test-all`)
+test-release: dist ## Install the release outside the checkout: from its archive, from git and into a cluster (not in `test-all`)
 	deploy/test-release
 
 .PHONY: bench

@@ -16,8 +16,9 @@ env:
 jobs:
   test:
     uses: ./.github/workflows/test.yaml
-    with:
-      long: true
+
+  qualify:
+    uses: ./.github/workflows/qualify.yaml
 
   binaries:
     strategy:
@@ -99,7 +100,7 @@ jobs:
 
   # Only this job can write to the repository or sign in its name.
   publish:
-    needs: [test, run-plugin]
+    needs: [test, qualify, run-plugin]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

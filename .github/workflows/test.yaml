@@ -5,10 +5,6 @@ on:
   push:
     branches: [main]
   workflow_call:
-    inputs:
-      long:
-        description: Also run the long scenarios, as `make release` does.
-        type: boolean
 
 permissions:
   contents: read
@@ -43,8 +39,6 @@ jobs:
     - name: Install the shell of the test image
       run: sudo apt-get update && sudo apt-get install --yes busybox-static
     - run: make test-e2e
-    - run: make test-long
-      if: inputs.long
 
   plugin:
     name: plugin (macOS, Windows)
