@@ -1,6 +1,8 @@
 //! Validates a policy as the API server would: unknown fields, types and bounds against the CRD schema, then
 //! the CEL rules.
 
+use std::sync::LazyLock;
+
 use crds::{
     empty_settings,
     generate::{offline_cluster_policy_crd, offline_policy_crd},
@@ -26,15 +28,19 @@ const MATCH_LABELS: &str = "matchLabels";
 
 pub(super) const POLICY_KINDS: [&str; 2] = ["SidecarPolicy", "ClusterSidecarPolicy"];
 
+// Generating a CRD takes several times as long as validating a policy against it.
+static POLICY_CRD: LazyLock<Value> = LazyLock::new(|| offline_policy_crd().unwrap_or_default());
+static CLUSTER_POLICY_CRD: LazyLock<Value> =
+    LazyLock::new(|| offline_cluster_policy_crd().unwrap_or_default());
+
 /// Parses and validates a policy as `kubectl apply` would, reporting multiple errors at once. A
 /// ClusterSidecarPolicy is converted to its namespaced form.
 pub(super) fn parse_policy(object: &Value) -> Result<SidecarPolicy, Vec<FieldError>> {
     let is_cluster_scoped = object["kind"] == POLICY_KINDS[1];
-    let crd = if is_cluster_scoped { offline_cluster_policy_crd() } else { offline_policy_crd() };
-    let crd = crd.unwrap_or_default();
+    let crd = if is_cluster_scoped { &*CLUSTER_POLICY_CRD } else { &*POLICY_CRD };
     let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
     let mut collector = ErrorCollector::default();
-    collector.check_version_and_name(object, &crd);
+    collector.check_version_and_name(object, crd);
     schema_check::check(schema, object, SchemaDialect::Kubernetes, &mut collector);
     for path in empty_settings::find(object) {
         let message = format!("is empty, so it restricts nothing: {}", empty_settings::remedy(&path));
