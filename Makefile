@@ -37,7 +37,7 @@ DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/$(shell rustc -vV | sed -n '
 # `test-local` runs every test binary except these, which need more than loopback and have their own targets.
 API_SUITES := operator/tests/apiserver e2e/tests/chart crds/tests/policy_api
 OTHER_SUITES := sidecar/tests/faults sidecar/crates/s3-cache/tests/s3 $(addprefix e2e/tests/,brokers canary cert_manager \
-	databases disruptions ipv6_only mesh multi_node protocols s3 scenarios spark uninstall versions)
+	databases disruptions ipv6_only mesh multi_node protocols s3 scenarios soak spark uninstall versions)
 TEST_DIRS := $(wildcard */tests e2e/testkit/tests sidecar/crates/*/tests)
 SUITES := $(patsubst %/main,%,$(basename $(wildcard $(TEST_DIRS:=/*.rs) $(TEST_DIRS:=/*/main.rs))))
 LOCAL_TESTS := --lib --bins $(addprefix --test=,$(notdir $(filter-out $(API_SUITES) $(OTHER_SUITES),$(SUITES))))
@@ -201,6 +201,12 @@ test-ipv6: test-images ## Run the main scenarios on an IPv6-only cluster (not in
 .PHONY: test-multi-node
 test-multi-node: test-images ## Test zones, the mesh, a drain and a disconnected node on a cluster with three nodes (not in `test-all`)
 	CLUSTER_NODES=3 TESTS=multi_node e2e/run --apart multi-node
+
+.PHONY: test-soak
+test-soak: ## Inject faults into a Strict mesh with all four parts on three nodes for SOAK_MINUTES (default 60; not in `test-all`)
+	e2e/cluster/images
+	e2e/demo-image/build >/dev/null
+	CLUSTER_NODES=3 TESTS=soak e2e/run --apart soak --nocapture
 
 .PHONY: test-spark
 test-spark: test-images ## Run Spark jobs with spark-submit and the Spark operator on a real cluster (not in `test-all`; downloads 1 GB and builds an image once)

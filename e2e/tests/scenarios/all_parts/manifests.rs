@@ -104,7 +104,7 @@ sleep 3"
     pods.into_iter().flat_map(|(account, pod)| with_account(account, with_injection_enabled(pod))).collect()
 }
 
-fn shell_pod(name: &str, script: &str) -> Value {
+pub(super) fn shell_pod(name: &str, script: &str) -> Value {
     let mut pod = pod(name, &["sh", "-c", script]);
     let container = &mut pod["spec"]["containers"][0];
     container["image"] = json!("localhost/sidecar-demo:1");

@@ -1,0 +1,113 @@
+# shellcheck shell=busybox
+# Calls every part from the time that /tmp/start exists until /tmp/stop does, without retrying any request.
+#
+# Prints lines of `UNIX-TIME PART OUTCOME DETAIL`. The outcome is `ok`, `failed` for an error, or `wrong` for a
+# response that no fault excuses.
+set -u
+trap exit TERM
+cd /tmp || exit
+# A disconnected node has no DNS. The timeout is shorter than the time that Kubernetes takes to notice such a node.
+OPTIONS="-sS --max-time 30 --resolve web:80:$WEB_SERVICE_HOST --resolve minio:9000:$MINIO_SERVICE_HOST"
+POD=$(hostname)
+BUCKET=http://minio:9000/data
+STORE=http://127.0.0.1:7070
+
+main() {
+  seq "$OBJECT_LINES" >numbers
+  touch kv.previous kv.deleted
+  until [ -e start ]; do sleep 1; done
+  for part in web s3 db; do repeat & done
+  if [ "$ROLE" = client ]; then
+    part=kv
+    repeat &
+  fi
+  wait
+  touch stopped
+  while :; do sleep 1; done
+}
+
+repeat() {
+  round=0
+  until [ -e stop ]; do
+    "${ROLE}_$part"
+    round=$((round + 1))
+    sleep 1
+  done
+}
+
+record() { echo "$(date +%s) $part $(echo "$*" | head -c 300 | tr -c ' -~' ' ')"; }
+
+# call COMMAND...: saves the output in PART.out, and records a failure.
+call() {
+  "$@" >"$part.out" 2>"$part.err" && return
+  record failed "$(cat "$part.err" "$part.out")"
+  return 1
+}
+
+# expect DESCRIPTION: compares the last output with stdin.
+expect() {
+  if difference=$(cmp - "$part.out" 2>&1); then record ok; else record wrong "$1: $difference"; fi
+}
+
+http() { curl $OPTIONS --fail-with-body "$@"; }
+s3() { $S3_CURL $OPTIONS --fail-with-body "$@"; }
+db() { timeout 30 valkey-cli -h "$DB_SERVICE_HOST" "$@"; }
+
+# Sends 200 requests on one connection. A server's name is in both the body and a header.
+client_web() {
+  call http --fail-early --rate 20/s --write-out ' %header{x-served-by}\n' 'http://web/[1-200]' || return
+  if [ "$(grep -c '^\(web-[a-z0-9-]*\) \1$' web.out)" = 200 ]; then
+    record ok
+  else
+    record wrong "$(sort web.out | uniq -c | sort -n)"
+  fi
+}
+
+# Reads a range of a shared object, and all of an object that is overwritten every ten rounds.
+client_s3() {
+  offset=$((round * 7919 % OBJECT_LINES))
+  call s3 --range "$offset-$((offset + 49999))" "$BUCKET/numbers" &&
+    tail -c "+$((offset + 1))" numbers | head -c 50000 | expect "the range at $offset"
+  if [ -z "${object:-}" ] || [ $((round % 10)) = 0 ]; then
+    object=${object:-$POD-$round}
+    # All versions have the same size.
+    seq $((1000000 + round)) $((1040000 + round)) >version
+    # A failed upload may still arrive, so its key is abandoned.
+    call s3 --upload-file version "$BUCKET/$object" || { object=; return; }
+  fi
+  call s3 "$BUCKET/$object" && expect "the object $object" <version
+}
+
+client_db() {
+  seq -s , "$round" $((round + 5000)) >message
+  call db echo "$(cat message)" && expect "the echo" <message
+}
+
+# Each key is written once and deleted once, so a key that has disappeared from the list must never return.
+client_kv() {
+  call http -X PUT --data "value-of-$POD.$round" "$STORE/map?k=$POD.$round"
+  [ "$round" -lt "$LIVE_KEYS" ] || call http -X DELETE "$STORE/map?k=$POD.$((round - LIVE_KEYS))"
+  call http "$STORE/keys" || return
+  grep -o '"key":"[^"]*' kv.out | cut -d '"' -f 4 >kv.current
+  returned=$(awk 'FILENAME == "kv.current" { listed[$0] = 1; next } $0 in listed' kv.current kv.deleted)
+  [ -z "$returned" ] || record wrong "resurrected keys: $returned"
+  awk 'FILENAME == "kv.current" { listed[$0] = 1; next } !($0 in listed)' kv.current kv.previous >>kv.deleted
+  cp kv.current kv.previous
+  call http "$STORE/map?$(sed 's/^/k=/' kv.current | paste -s -d '&')" || return
+  if wrong=$(grep -v '^\(.*\)=value-of-\1$' kv.out); then record wrong "values: $wrong"; else record ok; fi
+}
+
+stranger_web() { expect_rejection http http://web/; }
+stranger_s3() { expect_rejection s3 --range 0-9 "$BUCKET/numbers"; }
+stranger_db() { expect_rejection db ping; }
+
+# Other errors, such as a timeout, are not recorded: they prove neither a rejection nor an admission.
+expect_rejection() {
+  if output=$("$@" 2>&1); then
+    record wrong "admitted: $output"
+  elif echo "$output" | grep -qE 'error: 403|reset by peer|closed the connection|Empty reply'; then
+    record ok
+  fi
+}
+
+main

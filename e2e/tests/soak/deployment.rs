@@ -1,0 +1,105 @@
+//! The policy and its pods. Each node has a web server and a client. Everything else runs on node1, which is
+//! never disconnected.
+
+use anyhow::Result;
+use e2e::Namespace;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+use testkit::manifests::{backends, with_injection_enabled};
+
+use crate::{
+    all_parts::{self, Layout, OBJECT_LINES, S3_CURL},
+    nodes::BACKEND_ARGS,
+};
+
+pub(crate) const POLICY_NAME: &str = "all";
+pub(crate) const NODES: [&str; 3] = ["node1", "node2", "node3"];
+/// The client on each of the [`NODES`].
+pub(crate) const CLIENTS: [&str; 3] = ["client-node1", "client-node2", "client-node3"];
+/// A pod with an identity that no rule admits.
+pub(crate) const DENIED: &str = "denied";
+/// A pod with the clients' account, but without a sidecar.
+pub(crate) const UNMESHED: &str = "unmeshed";
+pub(crate) const STORAGE_SERVERS: [&str; 2] = ["minio", "db"];
+/// Each client deletes all but this many of its keys.
+pub(crate) const LIVE_KEYS: usize = 10;
+
+pub(crate) async fn deploy(ns: &Namespace) -> Result<()> {
+    let load_image = "e2e/cluster/control load-images \"$(e2e/demo-image/build)\"";
+    ns.cluster.shell(load_image).await?.require_success()?;
+    let [mut web, minio, db] = all_parts::services();
+    web["spec"]["selector"] = json!({"service": "web"});
+    ns.apply(&[web, minio, db]).await?;
+    ns.apply(&[policy(0)]).await?;
+    ns.apply(&servers()).await?;
+    for node in NODES {
+        ns.wait_for_rollout(&format!("web-{node}")).await?;
+    }
+    for pod in STORAGE_SERVERS {
+        ns.wait_for_pod_ready(pod).await?;
+    }
+
+    let mut callers = vec![
+        with_injection_enabled(caller(DENIED, "other", "node1", "stranger")),
+        caller(UNMESHED, "client", "node1", "stranger"),
+    ];
+    for (name, node) in CLIENTS.into_iter().zip(NODES) {
+        callers.push(with_injection_enabled(caller(name, "client", node, "client")));
+    }
+    ns.apply(&callers).await?;
+    for pod in ns.pods("").await? {
+        ns.wait_for_pod_ready(&pod.name_any()).await?;
+    }
+    Ok(())
+}
+
+/// Returns the policy. Consecutive revisions differ in their listeners and rules, but admit the same calls.
+pub(crate) fn policy(revision: i64) -> Value {
+    let is_edited = revision % 2 == 1;
+    let mut rule = json!({"to": ["server"], "from": ["./client"]});
+    if is_edited {
+        rule["ports"] = json!([6379, 8080, 9000]);
+    }
+    let mut policy = Layout::OnePolicy.policies(Some(json!({"mode": "Strict", "allow": [rule]}))).remove(0);
+    if is_edited {
+        policy["spec"]["http"][0]["balance"] = json!("LeastRequest");
+        policy["spec"]["http"][1]["balance"] = json!("Random");
+        policy["spec"]["tcp"][0]["balance"] = json!("Random");
+    }
+    policy
+}
+
+/// Returns the servers and all ServiceAccounts.
+fn servers() -> Vec<Value> {
+    let mut objects = Vec::new();
+    for mut object in all_parts::pods() {
+        if STORAGE_SERVERS.iter().any(|name| object["metadata"]["name"] == *name) {
+            place(&mut object, "server", "node1");
+            objects.push(object);
+        } else if object["kind"] == "ServiceAccount" {
+            objects.push(object);
+        }
+    }
+    for node in NODES {
+        let mut web = backends(&format!("web-{node}"), 1, BACKEND_ARGS).swap_remove(0);
+        let template = &mut web["spec"]["template"];
+        template["metadata"]["labels"]["service"] = json!("web");
+        template["spec"]["containers"][0]["readinessProbe"]["timeoutSeconds"] = json!(10);
+        place(template, "server", node);
+        objects.push(with_injection_enabled(web));
+    }
+    objects
+}
+
+fn caller(name: &str, account: &str, node: &str, role: &str) -> Value {
+    let variables =
+        format!("ROLE={role} S3_CURL='{S3_CURL}' OBJECT_LINES={OBJECT_LINES} LIVE_KEYS={LIVE_KEYS}");
+    let mut pod = all_parts::shell_pod(name, &format!("{variables}\n{}", include_str!("caller.sh")));
+    place(&mut pod, account, node);
+    pod
+}
+
+fn place(pod: &mut Value, account: &str, node: &str) {
+    pod["spec"]["serviceAccountName"] = json!(account);
+    pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
+}

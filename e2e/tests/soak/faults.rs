@@ -1,0 +1,138 @@
+//! The faults and their schedule. The cluster recovers from each fault before the next one starts.
+
+use std::{fmt, iter, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use crds::{
+    names::SIDECAR_CONTAINER,
+    policy::{SidecarPolicy, conditions},
+};
+use e2e::{Namespace, Operator};
+use fastrand::Rng;
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
+use kube::{Api, ResourceExt, api::DeleteParams};
+use testkit::{eventually, sidecar_restarts};
+
+use crate::{
+    deployment::{NODES, POLICY_NAME, policy},
+    nodes::{CONVERGENCE_TIMEOUT, wait_for_node, while_disconnected},
+};
+
+const API_SERVER_OUTAGE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum FaultKind {
+    RollServer,
+    KillServer,
+    KillSidecar,
+    KillOperator,
+    EditPolicy,
+    StopApiServer,
+    DisconnectNode,
+}
+
+impl FaultKind {
+    pub(crate) const ALL: [Self; 7] = [
+        Self::RollServer,
+        Self::KillServer,
+        Self::KillSidecar,
+        Self::KillOperator,
+        Self::EditPolicy,
+        Self::StopApiServer,
+        Self::DisconnectNode,
+    ];
+
+    fn possible_nodes(self) -> &'static [&'static str] {
+        match self {
+            Self::RollServer | Self::KillServer => &NODES,
+            // The cluster's scripts can kill containers only on node1, and cannot disconnect it.
+            Self::KillSidecar => &NODES[..1],
+            Self::DisconnectNode => &NODES[1..],
+            Self::KillOperator | Self::EditPolicy | Self::StopApiServer => &[],
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Fault {
+    pub(crate) kind: FaultKind,
+    pub(crate) node: Option<&'static str>,
+}
+
+impl Fault {
+    /// Returns endless rounds, each of which has every kind once, in random order.
+    pub(crate) fn schedule(seed: u64) -> impl Iterator<Item = Self> {
+        let mut rng = Rng::with_seed(seed);
+        iter::repeat_with(move || {
+            let mut kinds = FaultKind::ALL;
+            rng.shuffle(&mut kinds);
+            kinds.map(|kind| Self { kind, node: rng.choice(kind.possible_nodes()).copied() })
+        })
+        .flatten()
+    }
+
+    /// Injects the fault, and waits until the cluster has recovered.
+    pub(crate) async fn inject(self, ns: &Namespace) -> Result<()> {
+        let node = self.node.unwrap_or_default();
+        let server = format!("web-{node}");
+        let operator = Operator::new(&ns.cluster);
+        let no_grace_period = DeleteParams::default().grace_period(0);
+        match self.kind {
+            FaultKind::RollServer => {
+                ns.api::<Deployment>().restart(&server).await?;
+            }
+            FaultKind::KillServer => {
+                ns.api::<Pod>().delete(&server_pod(ns, &server).await?.name_any(), &no_grace_period).await?;
+            }
+            FaultKind::KillSidecar => kill_sidecar(ns, &server).await?,
+            FaultKind::KillOperator => {
+                let pods = Api::<Pod>::namespaced(ns.cluster.client.clone(), Operator::NAMESPACE);
+                for pod in operator.pods().await? {
+                    pods.delete(&pod.name_any(), &no_grace_period).await?;
+                }
+                operator.wait_for_recovery().await?;
+            }
+            FaultKind::EditPolicy => edit_policy(ns).await?,
+            FaultKind::StopApiServer => {
+                ns.cluster.run_cluster_script(&["stop-apiserver"]).await?;
+                tokio::time::sleep(API_SERVER_OUTAGE).await;
+                ns.cluster.run_cluster_script(&["start-apiserver"]).await?;
+                operator.wait_for_recovery().await?;
+            }
+            FaultKind::DisconnectNode => {
+                while_disconnected(ns, node, async || wait_for_node(ns, node, false).await).await?;
+            }
+        }
+        for node in NODES {
+            let pod = server_pod(ns, &format!("web-{node}")).await?;
+            let may_restart = FaultKind::KillSidecar.possible_nodes().contains(&node);
+            ensure!(may_restart || sidecar_restarts(&pod) == 0, "the sidecar of {} crashed", pod.name_any());
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:?}", self.kind)?;
+        self.node.map_or(Ok(()), |node| write!(formatter, "({node})"))
+    }
+}
+
+async fn server_pod(ns: &Namespace, deployment: &str) -> Result<Pod> {
+    ns.wait_for_rollout(deployment).await?.pop().with_context(|| format!("{deployment} has no pod"))
+}
+
+async fn kill_sidecar(ns: &Namespace, deployment: &str) -> Result<()> {
+    ns.kill_container(&server_pod(ns, deployment).await?.name_any(), SIDECAR_CONTAINER).await
+}
+
+async fn edit_policy(ns: &Namespace) -> Result<()> {
+    // Generations start at 1 and revisions at 0, so this is the next revision.
+    let generation = ns.api::<SidecarPolicy>().get(POLICY_NAME).await?.metadata.generation;
+    ns.apply(&[policy(generation.context("the policy has no generation")?)]).await?;
+    eventually(CONVERGENCE_TIMEOUT, "every sidecar runs the edited policy", async || {
+        ns.wait_for_condition(POLICY_NAME, conditions::PROGRAMMED, "True").await.map(|_| Some(()))
+    })
+    .await
+}
