@@ -27,7 +27,14 @@ pub(super) fn describe_settings(
     policy: &SidecarPolicy,
     proposed: &[SidecarPolicy],
 ) -> Vec<(Severity, String)> {
-    let mut others = proposed.iter().filter(|other| !ptr::eq(*other, policy));
+    let may_share_pods = |other: &SidecarPolicy| match (&policy.metadata.namespace, &other.metadata.namespace)
+    {
+        (Some(first), Some(second)) => {
+            first == second || is_cluster_scoped(policy) || is_cluster_scoped(other)
+        }
+        _ => true,
+    };
+    let mut others = proposed.iter().filter(|other| !ptr::eq(*other, policy) && may_share_pods(other));
     let may_be_combined = others.any(|other| other.spec.combine || other.spec.mesh.is_some());
     let settings = policy_warnings(&policy.spec, may_be_combined);
     let warnings = empty_features::recorded(policy).map(empty_feature_warning).chain(settings);

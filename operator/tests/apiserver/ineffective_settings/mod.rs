@@ -114,9 +114,22 @@ fn configuration_file_is_accepted_with_warnings() -> Result<()> {
 #[test]
 fn proposed_policy_is_accepted_with_warnings() -> Result<()> {
     // Evaluating the CEL rules is slow, so the shared cases are left to the test of the status.
-    for Case { spec, expected } in load_cases(&["policy"])? {
-        let output = check_manifest(NO_CLUSTER, "shop", &policy("a", &spec))?;
-        ensure!(output.contains("is valid") && warned_fields(&output)? == expected, "{spec}: {output}");
+    let cases = load_cases(&["policy"])?;
+    let mut manifests = String::new();
+    for (index, case) in cases.iter().enumerate() {
+        // Separate namespaces keep the policies from affecting each other's warnings.
+        let mut manifest: Value = serde_json::from_str(&policy("a", &case.spec))?;
+        manifest["metadata"]["namespace"] = format!("case-{index}").into();
+        manifests.push_str(&manifest.to_string());
+    }
+    let output = check_manifest(NO_CLUSTER, "shop", &manifests)?;
+    for (index, Case { spec, expected }) in cases.iter().enumerate() {
+        let title = format!("SidecarPolicy case-{index}/a");
+        let findings = output.split_inclusive('\n').filter(|line| line.contains(&title)).collect::<String>();
+        ensure!(
+            findings.contains("is valid") && warned_fields(&findings)? == *expected,
+            "{title}: {spec}: {output}"
+        );
     }
     Ok(())
 }
