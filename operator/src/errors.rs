@@ -45,7 +45,7 @@ fn strip_wrapper<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error 
     if let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
         return strip_wrapper(inner);
     }
-    match error.downcast_ref()? {
+    match error.downcast_ref().or_else(|| error.downcast_ref::<Box<kube::Error>>().map(Box::as_ref))? {
         kube::Error::Api(status) => Some(status),
         kube::Error::Service(inner) => Some(&**inner),
         kube::Error::HyperError(inner) => Some(inner),
@@ -135,6 +135,7 @@ mod tests {
         let reset = || kube::Error::Service("connection reset".into());
         assert_eq!(format_error_chain(&Forwarded(reset())), "connection reset");
         assert_eq!(format_error_chain(&Forwarded(kube::Error::Api(api_status(409, "conflict")))), "conflict");
+        assert_eq!(format_error_chain(&Box::new(reset())), "connection reset");
         assert_eq!(format_error_chain(&LeaseManagerError::KubeError(reset())), "connection reset");
         assert_eq!(
             format_error_chain(&kube::Error::ReadEvents(io::Error::other(reset()))),
