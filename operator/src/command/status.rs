@@ -166,6 +166,7 @@ impl StatusItem {
         let mut summary = state.configuration.to_string();
         summary.extend(state.unhealthy_listeners.iter().flatten().map(|listener| format!("; {listener}")));
         summary.extend(state.mesh.iter().map(|mesh| format!("; mesh: {mesh}")));
+        summary.extend(state.degraded.iter().map(|problem| format!("; degraded: {problem}")));
         [
             pod.namespace.clone(),
             pod.name.clone(),
@@ -254,7 +255,9 @@ mod tests {
                 json!({"metadata": {"name": "sidecar-data"}, "data": {"sidecar.v1.yaml": "new", "identity-ca.pem": "old"}})
             }
             "pods/a:15470/proxy/status" => status(&new, json!([])),
-            "pods/b:15470/proxy/status" => status(&old, json!([])),
+            "pods/b:15470/proxy/status" => {
+                json!({"version": "0.1.0", "generation": 2, "hash": old, "remarks": ["memory is short"]})
+            }
             "pods/c:15470/proxy/status" => {
                 status(&old, json!([{"hash": new, "problems": ["port 80 is taken"]}]))
             }
@@ -284,7 +287,7 @@ mod tests {
     async fn lists_status_of_each_sidecar() {
         let expected = "POD  POLICY  VERSION  GENERATION  CONFIGURATION
 a    data    0.1.0    2           current
-b    data    0.1.0    2           behind
+b    data    0.1.0    2           behind; degraded: memory is short
 c    data    0.1.0    2           rejected: port 80 is taken
 d    data    -        -           unknown: no response
 ";
