@@ -60,7 +60,7 @@ pub(super) fn find_problems(
     let mut problems = Vec::new();
     for (id, node) in &graph.nodes {
         let inbound: Vec<_> = edges.iter().filter(|edge| edge.to == *id).collect();
-        let mut found = Vec::from_iter(check_failures(id, node, &inbound, survey));
+        let mut found = Vec::from_iter(check_failures(id, node, &inbound, survey, details));
         for placed in inbound {
             let problem =
                 check_denials(placed, survey, details.is_some()).or_else(|| check_transport(placed));
@@ -101,6 +101,7 @@ fn check_failures(
     node: &Node,
     inbound: &[&PlacedEdge<'_>],
     survey: &MeshSurvey,
+    details: Option<&NamespaceDetails>,
 ) -> Option<Problem> {
     let mut failures = 0.0;
     let mut callers = BTreeSet::new();
@@ -122,12 +123,22 @@ fn check_failures(
         severity: Severity::error_if(failures >= calls * ERROR_SHARE),
         title: format!("{} is failing", short_name(id)),
         detail,
-        fix:
+        fix: details.and_then(|details| find_sidecar_problem(node, details)).unwrap_or_else(|| {
             "Tap the failing requests to see their paths and causes, and read the application's log. If the \
-              failures began with a rollout, undo it."
-                .to_owned(),
+             failures began with a rollout, undo it."
+                .to_owned()
+        }),
         command: node.pods.first().map(|pod| format!("kubectl logs {} --all-containers --tail 50", pod.name)),
         ..Problem::default()
+    })
+}
+
+/// Returns what a policy's conditions say about one of the node's sidecars, such as that it is overloaded.
+fn find_sidecar_problem(node: &Node, details: &NamespaceDetails) -> Option<String> {
+    details.conditions.iter().find_map(|(_, condition)| {
+        let (name, problem) = condition.message.split_once("; pod ")?.1.split_once(": ")?;
+        let is_affected = node.pods.iter().any(|pod| pod.name == name);
+        is_affected.then(|| format!("Start with the sidecar in {name}, which reports: {problem}."))
     })
 }
 
@@ -169,7 +180,7 @@ fn check_denials(placed: &PlacedEdge<'_>, survey: &MeshSurvey, may_name_accounts
         severity: Severity::error_if(is_rejected),
         title: format!("{} {verb} denied by {}", short_name(&placed.from), short_name(&placed.to)),
         detail: format!(
-            "No rule admitted {} to port {}. {outcome}",
+            "No rule admitted {} to port {} in the last minute. {outcome}",
             pluralize(denied, "call", "calls"),
             edge.format_port()
         ),
