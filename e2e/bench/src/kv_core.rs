@@ -36,6 +36,9 @@ const MEMORY_ROUNDS: usize = 2;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
+    /// Run only the simulations
+    #[arg(long)]
+    skip_memory: bool,
     /// Only write this many keys, and print the nanoseconds and bytes per key
     #[arg(long, value_name = "KEYS")]
     fill: Option<u64>,
@@ -49,8 +52,10 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
         return fill(keys, options.delete);
     }
     let mut measurements = Vec::new();
-    for _ in 0..MEMORY_ROUNDS {
-        measurements.extend(measure_memory()?);
+    if !options.skip_memory {
+        for _ in 0..MEMORY_ROUNDS {
+            measurements.extend(measure_memory()?);
+        }
     }
     measurements.push(measure_idle_traffic());
     measurements.extend(measure_repair_traffic());

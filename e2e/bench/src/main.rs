@@ -24,7 +24,7 @@ type BenchError = Box<dyn Error + Send + Sync>;
 #[derive(Parser)]
 enum Benchmark {
     /// Admission, in process and over TLS
-    Webhook,
+    Webhook(webhook::Options),
     /// 1,000 sidecars that request certificates and subscribe to the relay
     Identity,
     /// The operator next to this binary, with a real API server and thousands of pods
@@ -37,7 +37,7 @@ enum Benchmark {
 
 fn main() -> Result<(), BenchError> {
     match Benchmark::parse() {
-        Benchmark::Webhook => webhook::run(),
+        Benchmark::Webhook(options) => webhook::run(&options),
         Benchmark::Identity => identity::run(),
         Benchmark::Scale(options) => scale::run(&options),
         Benchmark::Watches => watches::run(),

@@ -38,7 +38,11 @@ pub(crate) async fn send_in_process(router: &Router, body: &[u8]) -> Result<f64,
     let ok = response.status() == StatusCode::OK;
     let received = response.into_body().collect().await?.to_bytes();
     let elapsed = started.elapsed();
-    if ok && received.len() > 1_000 { Ok(micros(elapsed)) } else { Err("admission request failed".into()) }
+    if ok && received.len() > 1_000 {
+        Ok(micros(elapsed))
+    } else {
+        Err(format!("the webhook returned no patch: {received:?}").into())
+    }
 }
 
 /// Sends `rate` requests per second and returns their latencies, each measured from when the request was
@@ -97,9 +101,12 @@ async fn send(mut sender: SendRequest<Full<Bytes>>, body: Bytes) -> Result<f64, 
         .body(Full::new(body))?;
     sender.ready().await?;
     let response = sender.send_request(request).await?;
-    let ok = response.status() == StatusCode::OK;
-    response.into_body().collect().await?;
-    if ok { Ok(micros(started.elapsed())) } else { Err("admission request failed".into()) }
+    let status = response.status();
+    let body = response.into_body().collect().await?.to_bytes();
+    if status != StatusCode::OK {
+        return Err(format!("the webhook returned {status}: {body:?}").into());
+    }
+    Ok(micros(started.elapsed()))
 }
 
 async fn connect(child: &ServerProcess) -> Result<Vec<SendRequest<Full<Bytes>>>, BenchError> {

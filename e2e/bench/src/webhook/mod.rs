@@ -21,15 +21,21 @@ use crate::{
 /// Prefix of the measurement names, and the name of the result file.
 const BENCH_NAME: &str = "webhook";
 
-const IN_PROCESS_ITERATIONS: usize = 20_000;
+const IN_PROCESS_ITERATIONS: usize = 5_000;
 const ROUNDS: usize = 3;
 const ROUND_DURATION: Duration = Duration::from_secs(3);
-const REQUESTS_PER_SECOND: u32 = 500;
 /// Number of policies in the pod's namespace, in the typical case and in the large case.
 const FEW_POLICIES: ServerKind = ServerKind::Webhook { policies: 5 };
 const MANY_POLICIES: ServerKind = ServerKind::Webhook { policies: 500 };
 
-pub(crate) fn run() -> Result<(), BenchError> {
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Pods per second over TLS; a debug build cannot sustain the default
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+}
+
+pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     if let Some(kind) = ServerKind::from_env() {
         return server::serve(kind);
     }
@@ -37,7 +43,7 @@ pub(crate) fn run() -> Result<(), BenchError> {
     let mut measurements = Vec::new();
     for _ in 0..ROUNDS {
         measurements.extend(runtime.block_on(measure_in_process())?);
-        measurements.extend(runtime.block_on(measure_over_tls())?);
+        measurements.extend(runtime.block_on(measure_over_tls(options.rate))?);
     }
     figures::report(BENCH_NAME, &measurements)
 }
@@ -69,7 +75,7 @@ struct ServerStats {
     rate: f64,
 }
 
-async fn measure_over_tls() -> Result<Vec<Measurement>, BenchError> {
+async fn measure_over_tls(rate: u32) -> Result<Vec<Measurement>, BenchError> {
     let children = [
         ServerProcess::start(ServerKind::Baseline)?,
         ServerProcess::start(FEW_POLICIES)?,
@@ -77,11 +83,11 @@ async fn measure_over_tls() -> Result<Vec<Measurement>, BenchError> {
     ];
     let mut stats = [ServerStats::default(), ServerStats::default(), ServerStats::default()];
     for child in &children {
-        load::run_at_fixed_rate(child, REQUESTS_PER_SECOND, Duration::from_secs(1)).await?;
+        load::run_at_fixed_rate(child, rate, Duration::from_secs(1)).await?;
     }
     for (child, stats) in children.iter().zip(&mut stats) {
         let timer = CpuTimer::start(child.pid())?;
-        stats.samples = load::run_at_fixed_rate(child, REQUESTS_PER_SECOND, ROUND_DURATION).await?;
+        stats.samples = load::run_at_fixed_rate(child, rate, ROUND_DURATION).await?;
         stats.cpu = timer.elapsed()?;
     }
     let resident =
@@ -94,7 +100,8 @@ async fn measure_over_tls() -> Result<Vec<Measurement>, BenchError> {
     let baseline_cpu = cpu(baseline);
     let webhook_cpu = cpu(webhook);
     let many_policies_cpu = cpu(many_policies);
-    let mut compare = |name, percentile| {
+    let name = |figure: &str| format!("TLS, {rate} pods/s: {figure}");
+    let mut compare = |name: &str, percentile| {
         Measurement::with_baseline(
             name,
             "us",
@@ -102,25 +109,20 @@ async fn measure_over_tls() -> Result<Vec<Measurement>, BenchError> {
             baseline.samples.percentile(percentile),
         )
     };
-    let median = compare("TLS, 500 pods/s: latency p50", 50.0);
-    let tail = compare("TLS, 500 pods/s: latency p99", 99.0);
+    let median = compare(&name("latency p50"), 50.0);
+    let tail = compare(&name("latency p99"), 99.0);
     let p99 = webhook.samples.percentile(99.0);
     let many_policies_p99 = many_policies.samples.percentile(99.0);
     Ok(vec![
         median,
         tail,
-        Measurement::with_target("TLS, 500 pods/s: latency p99", "us", p99, 2_000.0),
+        Measurement::with_target(&name("latency p99"), "us", p99, 2_000.0),
         Measurement::with_target("500 policies: latency p99", "us", many_policies_p99, 1.5 * p99),
         Measurement::new("500 policies: CPU per admission", "us", many_policies_cpu),
-        Measurement::with_baseline("TLS, 500 pods/s: CPU per admission", "us", webhook_cpu, baseline_cpu),
-        Measurement::with_target("TLS, 500 pods/s: CPU per admission", "us", webhook_cpu, 100.0),
-        Measurement::with_baseline("TLS, 500 pods/s: resident memory", "MiB", resident[1], resident[0]),
-        Measurement::with_target(
-            "TLS, 500 pods/s: resident memory",
-            "MiB",
-            resident[1],
-            30e6 / f64::from(1 << 20),
-        ),
+        Measurement::with_baseline(&name("CPU per admission"), "us", webhook_cpu, baseline_cpu),
+        Measurement::with_target(&name("CPU per admission"), "us", webhook_cpu, 100.0),
+        Measurement::with_baseline(&name("resident memory"), "MiB", resident[1], resident[0]),
+        Measurement::with_target(&name("resident memory"), "MiB", resident[1], 30e6 / f64::from(1 << 20)),
         Measurement::with_baseline("TLS, as fast as it goes: pods", "1/s", webhook.rate, baseline.rate)
             .higher_is_better(),
     ])
