@@ -9,7 +9,6 @@ pub mod apiserver;
 pub mod ca;
 mod certificates;
 mod child;
-pub mod figures;
 mod injected;
 mod isolated;
 pub mod manifests;
