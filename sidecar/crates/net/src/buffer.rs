@@ -145,6 +145,11 @@ impl BufferPool {
     }
 }
 
+/// Empties this thread's pool.
+pub(crate) fn drop_spare_buffers() {
+    POOL.set(BufferPool { small: Vec::new(), large: Vec::new() });
+}
+
 /// Returns the buffer size for a bulk transfer, which is large unless memory is short.
 pub fn bulk_buffer_size() -> usize {
     if memory::level() == MemoryLevel::Normal { LARGE_BUFFER_SIZE } else { SMALL_BUFFER_SIZE }
