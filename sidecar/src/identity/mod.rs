@@ -219,7 +219,9 @@ impl IdentityManager {
                 Err(error) => {
                     self.0.request_failures.inc();
                     *self.0.last_request_error.lock() = Some(error.to_string());
-                    schedule.record_failure(certificate.is_some(), error.retry_after());
+                    let time_left = certificate
+                        .and_then(|certificate| u64::try_from(certificate.validity().1 - now()).ok());
+                    schedule.record_failure(time_left.map(Duration::from_secs), error.retry_after());
                     last_error.log(&error, certificate.is_some());
                 }
             }

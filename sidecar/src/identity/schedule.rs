@@ -65,8 +65,10 @@ impl RenewalSchedule {
         self.earliest_next_request = Some(Instant::now() + MIN_RENEWAL_INTERVAL);
     }
 
-    pub(super) fn record_failure(&mut self, has_identity: bool, retry_after: Option<Duration>) {
-        let max_backoff = if has_identity { MAX_BACKOFF } else { MAX_BACKOFF_WITHOUT_IDENTITY };
+    /// `time_left` is the remaining lifetime of the current certificate. Retries get more frequent as it runs out.
+    pub(super) fn record_failure(&mut self, time_left: Option<Duration>, retry_after: Option<Duration>) {
+        let max_backoff = time_left
+            .map_or(MAX_BACKOFF_WITHOUT_IDENTITY, |left| (left / 4).clamp(INITIAL_BACKOFF, MAX_BACKOFF));
         let delay = self.backoff.next().unwrap_or(max_backoff).min(max_backoff);
         let requested_delay = retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
         self.earliest_next_request = Some(Instant::now() + delay.max(requested_delay));
@@ -107,15 +109,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn backoff_is_shorter_without_identity() {
-        for (has_identity, max_backoff) in [(false, MAX_BACKOFF_WITHOUT_IDENTITY), (true, MAX_BACKOFF)] {
+    async fn backoff_depends_on_remaining_lifetime() {
+        let seconds = Duration::from_secs;
+        for (time_left, max_backoff) in [
+            (None, MAX_BACKOFF_WITHOUT_IDENTITY),
+            (Some(seconds(60)), seconds(15)),
+            (Some(seconds(8 * 3600)), MAX_BACKOFF),
+        ] {
             let mut schedule = RenewalSchedule::default();
             let mut requests = 0;
             let start = Instant::now();
             while start.elapsed() < Duration::from_secs(3600) {
                 if schedule.is_due(None, None) {
                     requests += 1;
-                    schedule.record_failure(has_identity, None);
+                    schedule.record_failure(time_left, None);
                 }
                 advance(Duration::from_secs(1)).await;
             }
@@ -128,7 +135,7 @@ mod tests {
     async fn retry_after_is_clamped() {
         for (retry_after, delay) in [(20, 20), (100_000, MAX_RETRY_AFTER.as_secs())] {
             let mut schedule = RenewalSchedule::default();
-            schedule.record_failure(false, Some(Duration::from_secs(retry_after)));
+            schedule.record_failure(None, Some(Duration::from_secs(retry_after)));
             advance(Duration::from_secs(delay - 1)).await;
             assert!(!schedule.is_due(None, None));
             advance(Duration::from_secs(1)).await;
