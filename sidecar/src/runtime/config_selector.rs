@@ -82,7 +82,7 @@ impl ConfigSelector {
         let loaded = on_new_thread(|| load(&document.bytes, self.admin_address));
         // Long-lived values would otherwise reuse the parser's pages, and keep all of them resident.
         sidecar_base::release_free_memory();
-        let mut loaded = match loaded {
+        let loaded = match loaded {
             Ok(loaded) => loaded,
             Err(rejected) => return self.reject(origin, document, &rejected.problems).map(|()| None),
         };
@@ -97,8 +97,7 @@ impl ConfigSelector {
         self.active = Some(version);
         self.rejected.clear();
         self.missing.clear();
-        loaded.config.compact();
-        Ok(Some(loaded.config))
+        Ok(Some(loaded.config.compacted()))
     }
 
     pub(super) fn report_missing(&mut self, origin: ConfigOrigin, missing: String) -> Result<(), String> {

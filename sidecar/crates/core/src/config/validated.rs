@@ -80,10 +80,11 @@ impl RuntimeConfig {
         }
     }
 
-    /// Replaces the mesh's directory with a copy. The original has spare capacity in every list, and is scattered
-    /// over the parser's memory pages.
-    pub fn compact(&mut self) {
-        self.mesh = self.mesh.as_deref().cloned().map(Arc::new);
+    /// Returns a copy that shares only the listeners. The original is scattered over the parser's memory pages, and
+    /// its mesh directory has spare capacity in every list.
+    #[must_use]
+    pub fn compacted(&self) -> Self {
+        Self { mesh: self.mesh.as_deref().cloned().map(Arc::new), ..self.clone() }
     }
 
     /// Returns the configuration with wildcard addresses that work in this pod, so that one policy suits every

@@ -6,12 +6,14 @@
 //! and only its content matters.
 
 use std::{
-    fs, io,
+    fs,
+    hash::{DefaultHasher, Hasher},
+    io::{self, Read},
     ops::ControlFlow,
     path::{Path, PathBuf},
 };
 
-use sidecar_base::watched_file::{StableReader, poll_until, read_limited};
+use sidecar_base::watched_file::{StableReader, open_regular_file, poll_until, read_limited};
 use tokio::sync::mpsc;
 
 use super::{ConfigDocument, ConfigOrigin, ConfigUpdate, newest_supported_key};
@@ -21,14 +23,20 @@ use crate::config::MAX_CONFIG_BYTES;
 pub async fn watch(path: PathBuf, updates: mpsc::Sender<ConfigUpdate>) {
     let mut reader = StableReader::for_startup();
     let mut last_state = None;
+    let mut last_hash = None;
     poll_until(move || {
         if updates.is_closed() {
             return ControlFlow::Break(());
         }
         let file = find_config_file(&path).ok().flatten();
-        let Some(update) = reader.read(file.as_slice(), || read(&path)) else {
+        let read_if_changed = || {
+            let hash = file.as_deref().and_then(|file| hash_content(file).ok());
+            (hash.is_none() || hash != last_hash).then(|| (hash, read(&path)))
+        };
+        let Some((hash, update)) = reader.read(file.as_slice(), read_if_changed).flatten() else {
             return ControlFlow::Continue(());
         };
+        last_hash = hash.filter(|_| matches!(update, ConfigUpdate::Found { .. }));
         let state = match &update {
             ConfigUpdate::Found { document, .. } => (true, document.fingerprint()),
             ConfigUpdate::Missing { .. } => (false, 0),
@@ -40,6 +48,17 @@ pub async fn watch(path: PathBuf, updates: mpsc::Sender<ConfigUpdate>) {
         }
     })
     .await;
+}
+
+/// Hashes a file in small pieces. Polls move between threads, and each would keep a buffer for the whole file.
+fn hash_content(path: &Path) -> io::Result<u64> {
+    let mut file = open_regular_file(path)?.0.take(MAX_CONFIG_BYTES as u64 + 1);
+    let mut hasher = DefaultHasher::new();
+    let mut buffer = [0; 4096];
+    while let count @ 1.. = file.read(&mut buffer)? {
+        hasher.write(&buffer[..count]);
+    }
+    Ok(hasher.finish())
 }
 
 /// Reads the file at `path`, or the newest supported version if `path` is a directory.
