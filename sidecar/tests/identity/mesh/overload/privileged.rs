@@ -124,6 +124,7 @@ fn setting(name: &str, default: usize) -> usize {
 
 /// Makes calls that the application never answers, a multiple of what the sidecar admits. Returns the responses
 /// to the others, which are empty for a reset.
+#[allow(clippy::print_stdout, reason = "`make test-overload` shows the counts")]
 async fn flood(side: Side, protocol: &str, message: &'static [u8]) -> Vec<String> {
     let (mut pair, application) = LimitedPair::start(side, protocol);
     let (sender, mut outcomes) = mpsc::channel(CONCURRENCY);
