@@ -62,7 +62,7 @@ impl Services {
         tasks: &BackgroundTasks,
     ) -> Result<Self, RuntimeError> {
         let workers = Workers::start(options.threads.get()).map_err(RuntimeError::ThreadSpawn)?;
-        tasks.spawn(sidecar_net::memory::monitor(workers.worker_handles()));
+        tasks.spawn(sidecar_net::memory_monitor::run(workers.worker_handles()));
         let metrics = AllListenerMetrics {
             http: http::HttpMetrics::register(registry),
             tcp: l4::Metrics::register(registry),

@@ -22,6 +22,7 @@ mod listen;
 mod listen_socket;
 mod local_address;
 pub mod memory;
+pub mod memory_monitor;
 pub mod mesh;
 pub mod pipe;
 pub mod postgres;

@@ -15,11 +15,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sidecar_base::release_free_memory;
-use tokio::time::sleep;
 
 use self::cgroup::{MemoryCgroup, own_anonymous_bytes};
-use crate::{Worker, buffer, limits::LogThrottle};
+use crate::limits::LogThrottle;
 
 /// A thread always takes this many connections and requests. They cannot be what fills the memory.
 pub const GUARANTEED_CONCURRENCY: usize = 32;
@@ -28,8 +26,6 @@ const FULL_PERCENT: u8 = 80;
 const CRITICAL_PERCENT: u8 = 90;
 const MIN_MEASURE_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long memory keeps being returned to the kernel after a shortage, while its connections close.
-const RELEASE_PERIOD: Duration = Duration::from_secs(120);
 /// How long a rejection is reported as a problem.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
 
@@ -118,27 +114,6 @@ pub fn problem() -> Option<&'static str> {
 
 pub fn rejection_count() -> u64 {
     REJECTIONS.load(Ordering::Relaxed)
-}
-
-/// Lets the level fall again after an overload, until the future is dropped.
-pub async fn monitor(workers: Vec<Worker>) {
-    let mut release_until = Instant::now();
-    while CGROUP.is_some() {
-        sleep(MAX_MEASURE_INTERVAL).await;
-        if refresh_level() > MemoryLevel::Normal {
-            release_until = Instant::now() + RELEASE_PERIOD;
-        }
-        if Instant::now() < release_until {
-            // Each thread has its own heap.
-            workers.iter().for_each(|worker| worker.run(release_thread_memory));
-        }
-    }
-}
-
-fn release_thread_memory() {
-    // A spare buffer keeps the allocator from returning the free ones next to it.
-    buffer::drop_spare_buffers();
-    release_free_memory();
 }
 
 /// Returns the bytes that the kernel cannot reclaim, or an upper bound if that is low, and the limit.

@@ -1,0 +1,39 @@
+//! Returns free memory to the kernel during and after a shortage, so that the [`MemoryLevel`] falls again.
+
+use std::time::{Duration, Instant};
+
+use sidecar_base::release_free_memory;
+use tokio::time::sleep;
+
+use crate::{
+    Worker, buffer,
+    memory::{self, MemoryLevel},
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How long releases continue after a shortage, while its connections close.
+const RELEASE_PERIOD: Duration = Duration::from_secs(120);
+
+/// Runs until the future is dropped. Returns at once if the process has no memory limit.
+pub async fn run(workers: Vec<Worker>) {
+    if memory::limit().is_none() {
+        return;
+    }
+    let mut release_until = Instant::now();
+    loop {
+        sleep(INTERVAL).await;
+        if memory::refresh_level() > MemoryLevel::Normal {
+            release_until = Instant::now() + RELEASE_PERIOD;
+        }
+        if Instant::now() < release_until {
+            // Each thread has its own heap.
+            workers.iter().for_each(|worker| worker.run(release_thread_memory));
+        }
+    }
+}
+
+fn release_thread_memory() {
+    // A spare buffer keeps the allocator from returning the free ones next to it.
+    buffer::drop_spare_buffers();
+    release_free_memory();
+}
