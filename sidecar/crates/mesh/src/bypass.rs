@@ -51,10 +51,11 @@ pub(super) async fn sample(state: &Arc<MeshState>) -> Vec<EdgeKey> {
         return Vec::new();
     }
     let state = Arc::clone(state);
-    spawn_blocking(move || find_bypassed(&state, &read_sockets())).await.unwrap_or_default()
+    spawn_blocking(move || find_bypassed(&state, read_sockets())).await.unwrap_or_default()
 }
 
-fn find_bypassed(state: &MeshState, sockets: &[SocketEntry]) -> Vec<EdgeKey> {
+fn find_bypassed(state: &MeshState, sockets: impl Iterator<Item = SocketEntry>) -> Vec<EdgeKey> {
+    let sockets: Vec<_> = sockets.filter(|socket| socket.state == LISTEN || socket.leaves_pod()).collect();
     let listening = sockets.iter().filter(|socket| socket.state == LISTEN).map(|socket| socket.local.port());
     let mut plaintext_ports: HashSet<u16> =
         listening.filter(|port| !state.options.is_sidecar_port(*port)).collect();
@@ -84,12 +85,11 @@ fn find_bypassed(state: &MeshState, sockets: &[SocketEntry]) -> Vec<EdgeKey> {
     edges.collect()
 }
 
-fn read_sockets() -> Vec<SocketEntry> {
+fn read_sockets() -> impl Iterator<Item = SocketEntry> {
     let tables = SOCKET_TABLES.iter().filter_map(|path| File::open(path).ok());
     let lines = tables
         .flat_map(|table| BufReader::new(table).lines().map_while(Result::ok).take(MAX_SAMPLED_SOCKETS));
-    let sockets = lines.filter_map(|line| parse_line(&line));
-    sockets.filter(|socket| socket.state == LISTEN || socket.leaves_pod()).collect()
+    lines.filter_map(|line| parse_line(&line))
 }
 
 fn parse_line(line: &str) -> Option<SocketEntry> {
@@ -143,7 +143,7 @@ mod tests {
         let client = client.local_addr().unwrap();
         // The kernel can skip entries while other sockets open and close.
         testkit::retry("both ends are listed", || {
-            let sockets = read_sockets();
+            let sockets: Vec<_> = read_sockets().collect();
             let is_listed =
                 |local, remote| sockets.contains(&SocketEntry { local, remote, state: ESTABLISHED });
             (is_listed(client, server) && is_listed(server, client)).then_some(())
