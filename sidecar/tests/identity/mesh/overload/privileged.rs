@@ -61,7 +61,9 @@ impl LimitedPair {
         application.bind((pod_ip(1), free_port()).into()).unwrap();
         let mut service = TestService::new("cart", &[application.local_addr().unwrap()]);
         service.entry["ports"][0]["protocol"] = json!(protocol);
-        let bystander = TestService::new("other", &[start_server(pod_ip(1), serve_client_id)]);
+        let mut bystander = TestService::new("other", &[start_server(pod_ip(1), serve_client_id)]);
+        // Pooled HTTP requests would reach the server's sidecar on too few connections to be rejected.
+        bystander.entry["ports"][0]["protocol"] = json!("Opaque");
         let mut mesh = TestMesh::new();
         let start = |mesh: &TestMesh, is_client| match is_client {
             true => mesh.start_client(&strict(), &[&service, &bystander]),
