@@ -26,7 +26,7 @@ impl KernelFeature {
                  of refused: upgrade the node to Linux 5.4 or later"
             }
             Self::TimeoutPolicies => {
-                "a connection that reuses the ports of a reset one can be delayed by ten seconds: use a kernel \
+                "a connection that reuses the ports of a failed one can be delayed by two minutes: use a kernel \
                  with CONFIG_NF_CONNTRACK_TIMEOUT"
             }
             Self::RouteLookup => {

@@ -268,6 +268,39 @@ mod privileged {
     }
 
     #[test]
+    fn unanswered_attempt_does_not_block_application() {
+        let Some(pod) = create_pod("") else { return };
+        let sidecar = pod.enter(|| listen(15473));
+        shell(
+            "nft 'table inet test { chain lost { type filter hook input priority 0; tcp dport 80 drop; }; }'",
+        );
+        for (ip, server) in pod.ips().into_iter().zip(NODE_IPS) {
+            let from = SocketAddr::new(ip, 2000);
+            as_sidecar(&pod, || {
+                let socket = Socket::new(Domain::for_address(from), Type::STREAM, None).unwrap();
+                socket.bind(&from.into()).unwrap();
+                let result = socket.connect_timeout(&at(server, 80).into(), Duration::from_millis(100));
+                assert_eq!(result.unwrap_err().kind(), ErrorKind::TimedOut);
+            });
+            reaches(pod.enter(|| connect_from(from, at(server, 80), 0)), &sidecar);
+        }
+    }
+
+    #[test]
+    fn slow_handshake_outlives_its_conntrack_entry() {
+        let Some(pod) = create_pod("") else { return };
+        let node = listen(80);
+        // The server's first SYN-ACKs and all repeated SYNs are lost, so the answer takes three seconds.
+        pod.shell(
+            "nft 'table inet test { chain lost { type filter hook prerouting priority -400; \
+             tcp flags syn,ack / syn,ack numgen inc mod 100 < 2 drop; }; \
+             chain repeated { type filter hook output priority -400; \
+             tcp flags syn / syn,ack numgen inc mod 100 > 0 drop; }; }'",
+        );
+        reaches(as_sidecar(&pod, || connect(at(NODE_IPS[0], 80))), &node);
+    }
+
+    #[test]
     fn late_reply_stays_in_pod() {
         let Some(pod) = create_pod("") else { return };
         for state in ["fin_wait", "close_wait"] {

@@ -29,10 +29,11 @@ pub(super) fn translate_source(spec: &TableSpec<'_>) -> Vec<Rule> {
     vec![spec.rule().connection_mark(TURNED_MARK).snat_to_original_destination()]
 }
 
-/// Makes the entry of a reset connection expire before a SYN that [`guard`] has dropped is sent again. The
-/// kernel's default is ten seconds.
+/// Makes the entry of an unanswered or reset connection expire before a SYN that [`guard`] has dropped is sent
+/// again. The kernel's defaults are two minutes and ten seconds. A slower handshake still succeeds, because
+/// connections that leave the pod are not translated.
 pub(super) fn timeouts(spec: &TableSpec<'_>) -> Option<TimeoutPolicy> {
-    let policy = TimeoutPolicy { name: "outbound", seconds_after_reset: 1 };
+    let policy = TimeoutPolicy { name: "outbound", seconds_after_syn: 1, seconds_after_reset: 1 };
     (spec.args.inbound && spec.has(KernelFeature::TimeoutPolicies)).then_some(policy)
 }
 
