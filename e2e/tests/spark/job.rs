@@ -23,6 +23,8 @@ pub(crate) struct SparkFixture<'a> {
 pub(crate) struct WordCountJob {
     pub(crate) name: &'static str,
     pub(crate) rounds: u32,
+    /// If set, only the rounds that start after the driver has this file count.
+    pub(crate) stop_file: Option<&'static str>,
 }
 
 impl SparkFixture<'_> {
@@ -62,9 +64,10 @@ impl SparkFixture<'_> {
 
     /// Runs the job to completion.
     pub(crate) async fn submit(&self, job: &WordCountJob) -> Result<()> {
-        let WordCountJob { name, rounds } = job;
+        let WordCountJob { name, rounds, stop_file } = job;
+        let stop_file = stop_file.unwrap_or_default();
         let script = format!(
-            "e2e/spark/submit {name} {} s3a://texts/in s3a://texts/out/{name} {rounds}",
+            "e2e/spark/submit {name} {} s3a://texts/in s3a://texts/out/{name} {rounds} {stop_file}",
             self.jobs.name
         );
         self.jobs.cluster.shell(&script).await?.require_success().map(drop)

@@ -27,7 +27,8 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 async fn job_survives_server_and_executor_kills() -> Result<()> {
     with_exclusive_cluster("spark", async |ns| {
         SparkFixture::run(ns, async |spark| {
-            let job = WordCountJob { name: "killed", rounds: 3 };
+            let stop_file = "/tmp/stop";
+            let job = WordCountJob { name: "killed", rounds: 2, stop_file: Some(stop_file) };
             let disrupt = async {
                 eventually(JOB_TIMEOUT, "the first round finishes", async || {
                     Ok((!spark.results(job.name).await?.is_empty()).then_some(()))
@@ -36,13 +37,23 @@ async fn job_survives_server_and_executor_kills() -> Result<()> {
                 let no_grace_period = DeleteParams::default().grace_period(0);
                 spark.storage.api::<Pod>().delete("minio-1", &no_grace_period).await?;
                 ns.api::<Pod>().delete("killed-exec-1", &no_grace_period).await?;
-                Ok(())
+                // The job must not end before Spark has replaced the executor.
+                eventually(JOB_TIMEOUT, "the replacement executor runs a task", async || {
+                    let log = ns.logs("killed-exec-3", "spark-kubernetes-executor").await?;
+                    Ok(log.contains("Finished task").then_some(()))
+                })
+                .await?;
+                ns.kubectl(&["exec", "killed-driver", "--", "touch", stop_file], "")
+                    .await?
+                    .require_success()
+                    .map(drop)
             };
             let (job_result, disrupt_result) = tokio::join!(spark.submit(&job), disrupt);
             disrupt_result.and(job_result)?;
 
             let results = spark.results(job.name).await?;
-            ensure!(results == [spark.total_words; 3], "each round should count all words: {results:?}");
+            let is_correct = results.len() >= 3 && results.iter().all(|words| *words == spark.total_words);
+            ensure!(is_correct, "each round should count all words: {results:?}");
             let pods = ns.pods("spark-role").await?;
             ensure!(pods.len() >= 3, "expected a driver, an executor and a replacement executor");
             for pod in &pods {
@@ -88,14 +99,14 @@ async fn repeated_reads_hit_cache_across_jobs() -> Result<()> {
             let patch = json!([{"op": "add", "path": "/spec/http/0/cache", "value": cache}]).to_string();
             ns.kubectl(&["patch", "sidecarpolicy", "minio", "--type", "json", "-p", &patch], "").await?.require_success()?;
 
-            let job = WordCountJob { name: "cached", rounds: 3 };
+            let job = WordCountJob { name: "cached", rounds: 3, stop_file: None };
             let (job_result, hit_result) = tokio::join!(spark.submit(&job), wait_for_cache_hit(ns, &job));
             hit_result.and(job_result)?;
             let results = spark.results(job.name).await?;
             ensure!(results == [spark.total_words; 3], "each round should count all words: {results:?}");
 
             // This job's executors are new, so any hit comes from the shared cache.
-            let next = WordCountJob { name: "next", rounds: 1 };
+            let next = WordCountJob { name: "next", rounds: 1, stop_file: None };
             let (job_result, hit_result) = tokio::join!(spark.submit(&next), wait_for_cache_hit(ns, &next));
             hit_result.and(job_result)?;
             ensure!(spark.results(next.name).await? == [spark.total_words], "the cached data differs from the original");
