@@ -30,7 +30,7 @@ demo: ## Start a cluster, install the operator, and show all four parts and the 
 	@e2e/demo
 
 # Each argument of hack/test is a stage. Within a stage, the lists between `+` run in parallel.
-FIRST_TIER := lint build-tests test-local+test-api,test-chart,test-link
+FIRST_TIER := lint-rust+lint-scripts build-tests test-local+test-api,test-chart,test-link
 SERVERS := build-server-tests test-faults,test-s3,test-protocols+test-privileged,test-unsafe,test-databases,test-transparency,test-chart-go,test-chart-monitoring
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/$(shell rustc -vV | sed -n 's/^host: //p')/debug
 
@@ -239,16 +239,23 @@ test-versions: test-images ## Test version skew and a mesh's upgrade against ear
 	TESTS=versions e2e/run
 
 .PHONY: lint
-lint: ## Check formatting, lints, imports, licenses, scripts, workflows, Go and Python, generated files and docs
+lint: lint-rust lint-scripts ## Check formatting, lints, imports, licenses, scripts, workflows, Go and Python, generated files and docs
+
+.PHONY: lint-rust
+lint-rust:
 	cargo fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	hack/check-generated
+	hack/with-tools hack/check-docs
+
+# These checks need no build, so `test` downloads their tools and runs them while clippy compiles.
+.PHONY: lint-scripts
+lint-scripts:
 	hack/with-tools hack/check-imports
 	hack/check-licenses
 	hack/check-shell
 	hack/test-qualify
 	hack/with-tools hack/check-go-python
-	hack/check-generated
-	hack/with-tools hack/check-docs
 
 .PHONY: fuzz
 fuzz: ## Fuzz the parsers of untrusted input for FUZZ_SECONDS (default 60) each; the unit tests replay the corpus
