@@ -295,8 +295,8 @@ test-publish: ## Package, publish and sign a release with a registry on loopback
 	deploy/test-publish
 
 .PHONY: test-release
-test-release: dist ## Install the release outside the checkout: from its archive, from git and into a cluster (not in `test-all`)
-	deploy/test-release
+test-release: $(if $(BINARIES),,binaries) test-images ## Install a real release from its archive, from git, and into a cluster from files and from a registry (not in `test-all`)
+	export BINARIES=$(or $(BINARIES),$(or $(CARGO_TARGET_DIR),target)/binaries); deploy/release; deploy/test-release; deploy/test-publish
 
 .PHONY: bench
 bench: ## Benchmark the webhook and sidecar, and compare with HAProxy, nginx and Envoy (the cluster must be down)
