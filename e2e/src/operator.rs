@@ -113,6 +113,14 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
+    /// Runs `helm rollback` to the previous revision.
+    pub async fn roll_back(&self) -> Result<()> {
+        *INSTALLED_VALUES.lock().await = None;
+        let arguments = ["rollback", NAME, "--namespace", NAMESPACE, "--wait", "--timeout", "3m"];
+        self.cluster.helm(&arguments).await?.require_success()?;
+        self.wait_for_rollout().await
+    }
+
     /// Runs `helm uninstall` and waits until the Secret owned by the Deployment is garbage-collected.
     pub async fn uninstall(&self) -> Result<()> {
         *INSTALLED_VALUES.lock().await = None;
@@ -214,16 +222,6 @@ impl<'a> Operator<'a> {
 /// Returns an ID for the operator image build, so that rebuilding under the same tag triggers a rollout.
 fn image_build_id() -> String {
     let target = env::var_os("CARGO_TARGET_DIR").map_or_else(|| repo_root().join("target"), PathBuf::from);
-    let newest = fs::read_dir(target.join("images"))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter(|file| {
-            let name = file.file_name().to_string_lossy().into_owned();
-            name.starts_with("sidecar-operator") && name.ends_with(".key")
-        })
-        .max_by_key(|file| file.metadata().and_then(|metadata| metadata.modified()).ok());
-    newest
-        .and_then(|file| fs::read_to_string(file.path()).ok())
-        .map_or_else(|| "pulled".to_owned(), |key| key.trim().to_owned())
+    fs::read_to_string(target.join(format!("images/sidecar-operator-{}.tar.key", env!("CARGO_PKG_VERSION"))))
+        .map_or_else(|_| "pulled".to_owned(), |key| key.trim().to_owned())
 }

@@ -1,13 +1,17 @@
 //! Two operator versions running side by side, as in a stalled rollout. Both serve, and they take turns as
 //! the leader.
 
-mod mesh;
+#[allow(dead_code, reason = "the upgrade needs only MinIO and its clients")]
+#[path = "../scenarios/all_parts/manifests.rs"]
+mod all_parts;
+mod storage;
+mod upgrade;
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result};
 use crds::policy::conditions;
-use e2e::{Operator, stream, with_exclusive_cluster};
+use e2e::{Namespace, Operator, stream, with_exclusive_cluster};
 use k8s_openapi::api::{apps::v1::Deployment, coordination::v1::Lease};
 use kube::{
     Api, Client,
@@ -16,6 +20,7 @@ use kube::{
 use serde_json::json;
 use testkit::{eventually, tool_path_from_script};
 
+const OLD_VERSION: &str = "e50d4669";
 const PREVIOUS_DEPLOYMENT: &str = "sidecar-operator-previous";
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -42,7 +47,7 @@ impl OperatorReplicas {
         template.labels.get_or_insert_default().extend([version.clone()]);
         spec.selector.match_labels.get_or_insert_default().extend([version]);
         let pod = spec.template.spec.as_mut().context("the Deployment has no pod spec")?;
-        pod.containers[0].image = Some("localhost/sidecar-operator:previous".to_owned());
+        pod.containers[0].image = Some(format!("localhost/sidecar-operator:{OLD_VERSION}"));
         deployment.metadata = serde_json::from_value(json!({"name": PREVIOUS_DEPLOYMENT}))?;
         self.deployments.create(&PostParams::default(), &deployment).await?;
         self.scale_and_wait(PREVIOUS_DEPLOYMENT, 2).await
@@ -69,12 +74,18 @@ impl OperatorReplicas {
     }
 }
 
+/// Loads the images of the earlier commits, and returns the directory of their files.
+async fn load_previous_versions(ns: &Namespace) -> Result<PathBuf> {
+    let directory =
+        tokio::task::spawn_blocking(|| tool_path_from_script("e2e/previous/build", &[])).await??;
+    ns.cluster.run_cluster_script(&["load-images"]).await?;
+    Ok(directory)
+}
+
 #[tokio::test]
 async fn either_operator_version_can_lead() -> Result<()> {
-    let image = tokio::task::spawn_blocking(|| tool_path_from_script("e2e/previous/operator", &[])).await??;
     with_exclusive_cluster("versions", async |ns| {
-        let image = image.to_str().context("the image path is not UTF-8")?;
-        ns.cluster.run_cluster_script(&["load-images", image]).await?;
+        load_previous_versions(ns).await?;
         let replicas = OperatorReplicas::new(&ns.cluster.client);
         replicas.add_previous().await?;
         let result = async {

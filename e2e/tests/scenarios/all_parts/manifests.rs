@@ -80,6 +80,21 @@ pub(super) fn pods() -> Vec<Value> {
         web["metadata"]["labels"]["app"] = json!("web");
         ready_after(web, &format!("until nc 127.0.0.1 {BACKEND_PORT} </dev/null; do sleep 1; done"))
     };
+    let db = shell_pod("db", "exec valkey-server --save '' --protected-mode no");
+    let idle = "trap exit TERM; sleep 3600 & wait";
+    let pods = [
+        ("server", minio()),
+        ("server", ready_after(db, "until valkey-cli ping; do sleep 1; done")),
+        ("server", web("web-0")),
+        ("server", web("web-1")),
+        ("client", shell_pod("client", idle)),
+        ("other", shell_pod("other", idle)),
+    ];
+    pods.into_iter().flat_map(|(account, pod)| with_account(account, with_injection_enabled(pod))).collect()
+}
+
+/// Returns a MinIO that has `data/numbers` once it is ready.
+pub(super) fn minio() -> Value {
     let minio = shell_pod(
         "minio",
         "MINIO_ROOT_USER=test MINIO_ROOT_PASSWORD=test-password exec minio server /tmp/data",
@@ -91,17 +106,7 @@ until {S3_CURL} -f -X PUT http://127.0.0.1:9000/data; do sleep 1; done
 {S3_CURL} -f --retry 10 -T /tmp/numbers http://127.0.0.1:9000/data/numbers
 sleep 3"
     );
-    let db = shell_pod("db", "exec valkey-server --save '' --protected-mode no");
-    let idle = "trap exit TERM; sleep 3600 & wait";
-    let pods = [
-        ("server", ready_after(minio, &upload)),
-        ("server", ready_after(db, "until valkey-cli ping; do sleep 1; done")),
-        ("server", web("web-0")),
-        ("server", web("web-1")),
-        ("client", shell_pod("client", idle)),
-        ("other", shell_pod("other", idle)),
-    ];
-    pods.into_iter().flat_map(|(account, pod)| with_account(account, with_injection_enabled(pod))).collect()
+    ready_after(minio, &upload)
 }
 
 pub(super) fn shell_pod(name: &str, script: &str) -> Value {

@@ -3,8 +3,17 @@
 //! The property test is a random walk over policies. Each step changes one field within the CRD schema, and
 //! is kept if the operator accepts the result. CEL rules are ignored, so the walk covers more policies than
 //! an API server would store.
+//!
+//! `make test-versions` sets OLDER_SIDECARS to the paths of earlier builds, which must accept them too.
 
-use std::{net::Ipv4Addr, sync::LazyLock};
+use std::{
+    collections::{BTreeMap, HashSet},
+    env, fs,
+    net::Ipv4Addr,
+    path::Path,
+    process::Command,
+    sync::LazyLock,
+};
 
 use fastrand::Rng;
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
@@ -50,7 +59,7 @@ fn generate(schema: &Value, rng: &mut Rng) -> Value {
     match schema["type"].as_str() {
         Some("object") => {
             let required = schema["required"].as_array().cloned().unwrap_or_default();
-            let properties = schema["properties"].as_object().cloned().unwrap_or_default();
+            let Some(properties) = schema["properties"].as_object() else { return json!({}) };
             let fields = properties.iter().filter_map(|(name, schema)| {
                 let is_set = required.contains(&json!(name)) || rng.usize(..=properties.len()) < 2;
                 is_set.then(|| (name.clone(), generate(schema, rng)))
@@ -130,8 +139,27 @@ fn sidecar_errors(text: &str) -> Vec<String> {
         Ok(loaded) => sidecar::runtime::check::validate_files(text, &loaded.config).unwrap(),
         Err(rejected) => rejected.problems,
     };
-    let needs_mount = |error: &String| error.contains("/var/run/") || error.contains(".stateDirectory");
     problems.iter().map(ToString::to_string).filter(|error| !needs_mount(error)).collect()
+}
+
+/// Runs another build's `sidecar check` on a ConfigMap's files, of which it picks the newest that it supports.
+fn older_sidecar_errors(sidecar: &Path, files: &BTreeMap<String, String>) -> Vec<String> {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        fs::write(directory.path().join(name), text).unwrap();
+    }
+    let output = Command::new(sidecar).args(["check", "--config"]).arg(directory.path()).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    if output.status.success() {
+        return Vec::new();
+    }
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    let errors = text.lines().filter(|line| !needs_mount(line) && !line.starts_with("warning"));
+    errors.map(str::to_owned).collect()
+}
+
+fn needs_mount(error: &str) -> bool {
+    error.contains("/var/run/") || error.contains(".stateDirectory")
 }
 
 proptest! {
@@ -148,11 +176,17 @@ proptest! {
     fn sidecars_load_every_accepted_policy(seeds in vec(any::<u64>(), 80)) {
         let mut spec = base_spec();
         let mut accepted = 0;
+        let mut checked = HashSet::new();
         for seed in &seeds {
             let changed = mutate(&spec, *seed);
             let Some(plan) = plan_spec(&changed) else { continue };
             let Some(DesiredObject::ConfigMap(config_map)) = plan.objects_to_apply.first() else { continue };
-            for (key, text) in config_map.data.iter().flatten() {
+            let files = config_map.data.as_ref().unwrap();
+            for sidecar in env::var_os("OLDER_SIDECARS").iter().flat_map(env::split_paths) {
+                prop_assert_eq!(older_sidecar_errors(&sidecar, files), [""; 0], "{:?} on {}", sidecar, changed);
+            }
+            // Most steps leave some versions of the configuration unchanged.
+            for (key, text) in files.iter().filter(|(_, text)| checked.insert((*text).clone())) {
                 prop_assert_eq!(sidecar_errors(text), [""; 0], "{} of {}", key, changed);
             }
             accepted += 1;
