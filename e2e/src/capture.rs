@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use crds::names::CACHE_GROUP_PORT;
 use k8s_openapi::api::core::v1::Pod;
 use tempfile::NamedTempFile;
 use testkit::{eventually, kill_on_parent_exit};
@@ -98,6 +99,8 @@ impl PacketCapture {
                 (Some(true), [TLS_HANDSHAKE, ..]) if offers_tunnel() => {
                     connections.tunnels.insert((source.ip(), destination))
                 }
+                // A cache group has its own mutual TLS, outside the mesh.
+                (Some(true), [TLS_HANDSHAKE, ..]) if destination.port() == CACHE_GROUP_PORT => continue,
                 (Some(true), _) => connections.plaintext.insert((source.ip(), destination)),
                 (Some(false), _) => connections.plaintext.insert((destination.ip(), source)),
             };
