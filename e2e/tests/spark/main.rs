@@ -39,8 +39,10 @@ async fn job_survives_server_and_executor_kills() -> Result<()> {
                 ns.api::<Pod>().delete("killed-exec-1", &no_grace_period).await?;
                 // The job must not end before Spark has replaced the executor.
                 eventually(JOB_TIMEOUT, "the replacement executor runs a task", async || {
-                    let log = ns.logs("killed-exec-3", "spark-kubernetes-executor").await?;
-                    Ok(log.contains("Finished task").then_some(()))
+                    let log = ns.logs("killed-driver", "spark-kubernetes-driver").await?;
+                    let is_done =
+                        |line: &str| line.contains("Finished task") && line.contains("(executor 3)");
+                    Ok(log.lines().any(is_done).then_some(()))
                 })
                 .await?;
                 ns.kubectl(&["exec", "killed-driver", "--", "touch", stop_file], "")
