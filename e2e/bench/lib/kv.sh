@@ -56,10 +56,10 @@ start_kv_cluster() {
   chmod 644 "$WORK/shared.key"
   for ((number = 1; number <= $1; number++)); do
     free_port
-    PORTS[peer-$number]=$PORT
+    PORTS["peer-$number"]=$PORT
     peers+=(--peer "127.0.0.1:$PORT")
     free_port
-    PORTS[store-$number]=$PORT
+    PORTS["store-$number"]=$PORT
   done
   for ((number = 1; number <= $1; number++)); do
     start "store-$number" "$WORK/sidecar" kv --port "${PORTS[store-$number]}" --peer-address 127.0.0.1 --peer-port "${PORTS[peer-$number]}" \

@@ -11,7 +11,7 @@ MANY_SECONDS=5
 measure_many() {
   local program layout
   free_port
-  PORTS[many]=$PORT
+  PORTS["many"]=$PORT
   render_config many.conf
   start_nginx many many.conf
   await_response many "${PORTS[many]}" /

@@ -59,7 +59,7 @@ await_response() {
 http_get_ok() {
   local line=
   { exec {SOCKET}<>"/dev/tcp/127.0.0.1/$1"; } 2>/dev/null || return 1
-  printf 'GET %s HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n' "$2" >&"$SOCKET" 2>/dev/null && read -r -t 2 -u "$SOCKET" line || true
+  printf 'GET %s HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n' "$2" 1>&"$SOCKET" 2>/dev/null && read -r -t 2 -u "$SOCKET" line || true
   exec {SOCKET}>&-
   [[ $line == "HTTP/1."?" 200"* ]]
 }

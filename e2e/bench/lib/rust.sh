@@ -20,6 +20,6 @@ measure_in_rust() {
   ulimit -n "$(ulimit -Hn)"
   # In the background, so that an interrupt stops it at once.
   TMPDIR=$WORK "${SIDECAR%/*}/bench" "${arguments[@]}" >>"$WORK/rust.md" &
-  PID[bench]=$!
+  PID["bench"]=$!
   wait "${PID[bench]}"
 }
