@@ -2,11 +2,12 @@
 //! mesh's tunnel port.
 
 use anyhow::{Context, Result, ensure};
-use crds::{mesh::MeshCapture, settings::MeshMode};
+use crds::{mesh::MeshCapture, policy::conditions, settings::MeshMode};
 use e2e::{
     LoadGenerator, Namespace, Operator, PacketCapture,
     mesh::{
-        fetch_report, mesh_policy, protocols_deployment, protocols_service, start_load, wait_until_served_by,
+        POLICY_NAME, fetch_report, mesh_policy, protocols_deployment, protocols_service, start_load,
+        wait_until_served_by,
     },
     with_exclusive_cluster,
 };
@@ -111,6 +112,7 @@ impl<'a> Mesh<'a> {
             let report = fetch_report(ns, pod).await?;
             ensure!(report.capture == capture, "{pod}: {report:?}");
         }
+        ns.wait_for_condition(POLICY_NAME, conditions::READY, "True").await?;
         self.ensure_no_failures().await?;
         self.packets.ensure_encrypted(&pods).map(drop)
     }
