@@ -92,7 +92,9 @@ async fn webhook_admits_pods_before_operator_reconnects() -> Result<()> {
         }
         .await;
         ns.cluster.run_cluster_script(&["heal", &replicas]).await?;
-        result.and(operator.wait_for_recovery().await)
+        result.and(operator.wait_for_recovery().await)?;
+        // The replicas never saw the old API server close their watches.
+        ns.apply_policy(&policy("web", &[listener("web", 9001, &[service_backend("web")])])).await.map(drop)
     })
     .await
 }

@@ -17,8 +17,8 @@ use tracing::{debug, warn};
 use super::{cache::strip_managed_fields, store::Index};
 use crate::{errors::format_error_chain, watch_backoff::WatchBackoff};
 
-/// Server-side timeout after which a watch is closed and resumed. It bounds how long a silently dead
-/// connection goes unnoticed.
+/// Server-side timeout after which a watch is closed and resumed. It bounds how long a dead connection
+/// behind a proxy goes unnoticed.
 const WATCH_TIMEOUT_SECS: u32 = 120;
 
 /// Resources that the operator can work without. If one is missing or forbidden, it is treated as an empty

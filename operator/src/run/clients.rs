@@ -3,9 +3,18 @@
 use std::time::Duration;
 
 use futures::{FutureExt, future::BoxFuture};
+use hyper_timeout::TimeoutConnector;
+use hyper_util::{
+    client::legacy::{self, connect::HttpConnector},
+    rt::{TokioExecutor, TokioTimer},
+};
 use k8s_openapi::{api::apps::v1::Deployment, apimachinery::pkg::apis::meta::v1::OwnerReference};
-use kube::{Api, Client};
+use kube::{
+    Api, Client,
+    client::{ConfigExt, retry::RetryPolicy},
+};
 use tokio::time::timeout;
+use tower::{BoxError, ServiceBuilder, retry::RetryLayer};
 
 use super::RunError;
 use crate::{command::RunArgs, controller};
@@ -15,6 +24,10 @@ pub(super) const STARTUP_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum idle time of an open request. A watch may be idle until the API server ends it after 290 s.
 const READ_TIMEOUT: Duration = Duration::from_secs(295);
+
+/// Idle time before each TCP keepalive probe. The peer's kernel answers, even if the API server is busy.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_RETRIES: u32 = 2;
 
 /// API server clients with different retry behavior. All of them have a read timeout.
 pub struct ApiClients {
@@ -34,11 +47,42 @@ impl ApiClients {
         config.read_timeout = Some(READ_TIMEOUT);
         // Restart the read timeout on each write. Otherwise a connection's idle time would count toward it.
         config.reset_reader_on_write = true;
-        let retrying = Client::try_from(config.clone())?;
+        let retrying = build_client(config.clone())?;
         // By default, kube retries 429, 503 and 504 up to 15 times, which takes minutes.
         config.default_retry = false;
-        Ok(Self { non_retrying: Client::try_from(config)?, retrying, lease })
+        Ok(Self { non_retrying: build_client(config)?, retrying, lease })
     }
+}
+
+/// Builds kube's default client, plus TCP keepalive, for which it has no setting. Otherwise a watch on a dead
+/// connection would look idle for minutes, while new connections succeed.
+fn build_client(config: kube::Config) -> Result<Client, kube::Error> {
+    // Probes would reach only the proxy.
+    if config.proxy_url.is_some() {
+        return Client::try_from(config);
+    }
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_keepalive(Some(KEEPALIVE_INTERVAL));
+    tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+    tcp.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
+    // The kernel sends no probes while a request is unacknowledged.
+    #[cfg(target_os = "linux")]
+    tcp.set_tcp_user_timeout(Some(KEEPALIVE_INTERVAL * (KEEPALIVE_RETRIES + 1)));
+
+    let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(tcp)?);
+    connector.set_connect_timeout(config.connect_timeout);
+    connector.set_read_timeout(config.read_timeout);
+    connector.set_write_timeout(config.write_timeout);
+    connector.set_reset_reader_on_write(config.reset_reader_on_write);
+    let service = ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))
+        .option_layer(config.auth_layer()?)
+        .layer(config.extra_headers_layer()?)
+        .map_err(BoxError::from)
+        .service(legacy::Builder::new(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector));
+    Ok(Client::new(service, config.default_namespace))
 }
 
 pub(super) async fn with_startup_timeout<T>(
@@ -96,12 +140,14 @@ mod tests {
     use hyper::{Request, Response};
     use k8s_openapi::api::core::v1::Namespace;
     use kube::client::Body;
+    use socket2::{SockFilter, SockRef};
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
         net::{TcpListener, TcpStream},
     };
 
     use super::*;
+    use crate::errors::format_error_chain;
 
     #[tokio::test]
     async fn retry_only_on_retrying_client() {
@@ -141,6 +187,40 @@ mod tests {
         }
         stream.write_all(response.as_bytes()).await.unwrap();
         String::from_utf8(head).unwrap()
+    }
+
+    /// Answers one request, and then drops every packet of its connection, as a powered-off host would.
+    async fn respond_and_vanish(response: &str) -> (Client, Response<Body>, TcpStream) {
+        const BPF_RET: u16 = 6;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let client = ApiClients::new(kube::Config::new(url.parse().unwrap())).unwrap().non_retrying;
+        let (response, stream) = tokio::join!(client.send(Request::new(Body::empty())), async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            exchange(&mut stream, response).await;
+            stream
+        });
+        // Without the client's delayed ACK, the server would keep retransmitting.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        SockRef::from(&stream).attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)]).unwrap();
+        (client, response.unwrap(), stream)
+    }
+
+    #[tokio::test]
+    async fn watch_fails_when_server_vanishes() {
+        let (_, watch, _server) =
+            respond_and_vanish("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await;
+        let result = timeout(Duration::from_secs(25), watch.into_body().collect_bytes()).await;
+        let error = format_error_chain(&result.expect("the watch still looks idle").unwrap_err());
+        assert!(error.contains("timed out"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn pooled_request_fails_when_server_vanishes() {
+        let (client, _, _server) = respond_and_vanish("HTTP/1.1 204 No Content\r\n\r\n").await;
+        let result = timeout(Duration::from_secs(25), client.send(Request::new(Body::empty()))).await;
+        let error = format_error_chain(&result.expect("the request is still waiting").unwrap_err());
+        assert!(error.contains("timed out"), "{error}");
     }
 
     #[tokio::test]
