@@ -17,7 +17,7 @@ use e2e::{
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testkit::{eventually, manifests::with_injection_enabled, metric_values, sidecar_restarts};
+use testkit::{eventually, manifests::with_injection_enabled, metric_sum, metric_values, sidecar_restarts};
 
 use crate::all_parts::{self, OBJECT_LINES, S3_CURL};
 
@@ -63,8 +63,7 @@ impl<'a> Storage<'a> {
                 self.wait_until(reader, &format!("expect_hits {step}")).await?;
             }
             let (_, metrics) = self.ns.http_get(reader, ADMIN_PORT, "/metrics").await?;
-            let fills = metric_values(&metrics, "sidecar_cache_fills_total");
-            ensure!(fills == [0.0; 2], "{reader} had to refill its caches: {fills:?}");
+            ensure_no_refills(&metrics).context(reader)?;
             self.step += 1;
             self.add_data().await?;
         }
@@ -120,6 +119,19 @@ impl<'a> Storage<'a> {
         let output = self.ns.kubectl(&["exec", "-i", reader, "--", "sh", "-e"], &script(command)).await?;
         output.require_success().map(drop).with_context(|| format!("{reader}: {command}"))
     }
+}
+
+/// A bucket lookup that times out is a miss, and excuses one fill. An unreadable entry is not such a failure.
+fn ensure_no_refills(metrics: &str) -> Result<()> {
+    let fills = metric_values(metrics, "sidecar_cache_fills_total");
+    let disk_fills = metric_values(metrics, r#"sidecar_cache_fills_total{store="/data/"#);
+    let failures = metric_sum(metrics, "sidecar_cache_store_failures_total");
+    ensure!(
+        fills.len() == 2 && disk_fills == [0.0] && fills.iter().sum::<f64>() <= failures,
+        "the caches were refilled: {:#?}",
+        metrics.lines().filter(|line| line.starts_with("sidecar_cache_")).collect::<Vec<_>>()
+    );
+    Ok(())
 }
 
 fn script(command: &str) -> String {
