@@ -231,7 +231,7 @@ test-canary: test-images ## Promote and roll back a canary with Flagger and Prom
 	TESTS=canary e2e/run
 
 .PHONY: test-conformance
-test-conformance: test-images ## Run the Gateway API mesh conformance tests on a real cluster (not in `test-all`; takes about ten minutes; ONLY=REGEX selects tests)
+test-conformance: test-images ## Run the Gateway API mesh conformance tests on a real cluster (not in `test-all`; ONLY=REGEX selects tests)
 	IMAGES_BIN=$(DEBUG) e2e/conformance/run
 
 .PHONY: test-versions
