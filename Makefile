@@ -99,7 +99,7 @@ test-link: ## Test the linker flags with an older and a newer glibc
 	hack/test-link
 
 .PHONY: test-privileged
-test-privileged: ## Run the socket and process tests that create namespaces
+test-privileged: ## Run the socket and process tests that create namespaces or filter packets
 	hack/install-packages iproute2:ip mount nftables:nft procps:/bin/kill util-linux:unshare
 	$(CARGO) test --workspace --lib --test http --test identity --test kv --test l4 --test process privileged::
 

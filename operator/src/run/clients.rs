@@ -140,14 +140,12 @@ mod tests {
     use hyper::{Request, Response};
     use k8s_openapi::api::core::v1::Namespace;
     use kube::client::Body;
-    use socket2::{SockFilter, SockRef};
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
         net::{TcpListener, TcpStream},
     };
 
     use super::*;
-    use crate::errors::format_error_chain;
 
     #[tokio::test]
     async fn retry_only_on_retrying_client() {
@@ -189,40 +187,6 @@ mod tests {
         String::from_utf8(head).unwrap()
     }
 
-    /// Answers one request, and then drops every packet of its connection, as a powered-off host would.
-    async fn respond_and_vanish(response: &str) -> (Client, Response<Body>, TcpStream) {
-        const BPF_RET: u16 = 6;
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let client = ApiClients::new(kube::Config::new(url.parse().unwrap())).unwrap().non_retrying;
-        let (response, stream) = tokio::join!(client.send(Request::new(Body::empty())), async {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            exchange(&mut stream, response).await;
-            stream
-        });
-        // Without the client's delayed ACK, the server would keep retransmitting.
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        SockRef::from(&stream).attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)]).unwrap();
-        (client, response.unwrap(), stream)
-    }
-
-    #[tokio::test]
-    async fn watch_fails_when_server_vanishes() {
-        let (_, watch, _server) =
-            respond_and_vanish("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await;
-        let result = timeout(Duration::from_secs(25), watch.into_body().collect_bytes()).await;
-        let error = format_error_chain(&result.expect("the watch still looks idle").unwrap_err());
-        assert!(error.contains("timed out"), "{error}");
-    }
-
-    #[tokio::test]
-    async fn pooled_request_fails_when_server_vanishes() {
-        let (client, _, _server) = respond_and_vanish("HTTP/1.1 204 No Content\r\n\r\n").await;
-        let result = timeout(Duration::from_secs(25), client.send(Request::new(Body::empty()))).await;
-        let error = format_error_chain(&result.expect("the request is still waiting").unwrap_err());
-        assert!(error.contains("timed out"), "{error}");
-    }
-
     #[tokio::test]
     async fn uses_kubeconfig_proxy() {
         let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -240,5 +204,47 @@ mod tests {
         let (connect, request) = proxy_task.await.unwrap();
         assert!(connect.starts_with("CONNECT cluster.test:6443 "), "{connect}");
         assert!(request.starts_with("GET /api/v1/namespaces/a "), "{request}");
+    }
+
+    /// Some kernels require privileges to attach a filter to a TCP socket.
+    mod privileged {
+        use socket2::{SockFilter, SockRef};
+
+        use super::*;
+        use crate::errors::format_error_chain;
+
+        /// Answers one request, and then drops every packet of its connection, as a powered-off host would.
+        async fn respond_and_vanish(response: &str) -> (Client, Response<Body>, TcpStream) {
+            const BPF_RET: u16 = 6;
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}", listener.local_addr().unwrap());
+            let client = ApiClients::new(kube::Config::new(url.parse().unwrap())).unwrap().non_retrying;
+            let (response, stream) = tokio::join!(client.send(Request::new(Body::empty())), async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                exchange(&mut stream, response).await;
+                stream
+            });
+            // Without the client's delayed ACK, the server would keep retransmitting.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            SockRef::from(&stream).attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)]).unwrap();
+            (client, response.unwrap(), stream)
+        }
+
+        #[tokio::test]
+        async fn watch_fails_when_server_vanishes() {
+            let (_, watch, _server) =
+                respond_and_vanish("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await;
+            let result = timeout(Duration::from_secs(25), watch.into_body().collect_bytes()).await;
+            let error = format_error_chain(&result.expect("the watch still looks idle").unwrap_err());
+            assert!(error.contains("timed out"), "{error}");
+        }
+
+        #[tokio::test]
+        async fn pooled_request_fails_when_server_vanishes() {
+            let (client, _, _server) = respond_and_vanish("HTTP/1.1 204 No Content\r\n\r\n").await;
+            let result = timeout(Duration::from_secs(25), client.send(Request::new(Body::empty()))).await;
+            let error = format_error_chain(&result.expect("the request is still waiting").unwrap_err());
+            assert!(error.contains("timed out"), "{error}");
+        }
     }
 }
