@@ -8,8 +8,8 @@ use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use kube::Api;
 use testkit::eventually;
 
-/// Runs `body` with short-lived certificates. Reinstalls the operator, because existing certificates keep
-/// their lifetime.
+/// Runs `body` with short-lived certificates. Uninstalls the operator before and after, because existing
+/// certificates keep their lifetime.
 async fn with_short_lived_certs(
     ns: &Namespace,
     ca: Duration,
@@ -21,7 +21,8 @@ async fn with_short_lived_certs(
     let leaf = format!("certificates.leafValidity={}s", leaf.as_secs());
     operator.uninstall().await?;
     operator.install(&[&ca, &leaf]).await?;
-    body(&operator).await
+    body(&operator).await?;
+    operator.uninstall().await
 }
 
 async fn ca_bundle(cluster: &Cluster) -> Result<Vec<u8>> {
