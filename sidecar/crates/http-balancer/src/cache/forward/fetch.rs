@@ -263,8 +263,6 @@ impl CacheForwarder<'_> {
         // Update the cached headers only for objects under a public prefix. For all other objects, the next
         // 304 supplies these headers again.
         if self.is_public
-            // A different version may have been cached in the meantime.
-            && self.storage.object_record(&self.key).is_some_and(|current| current.id() == cached.id())
             && let Some(refreshed) = cached.refreshed(self.request(), &update.fields, self.salt)
         {
             self.storage.refresh(self.key, refreshed);

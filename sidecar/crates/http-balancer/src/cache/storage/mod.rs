@@ -8,6 +8,8 @@ mod origin;
 mod read;
 mod registry;
 mod spans;
+#[cfg(test)]
+mod tests;
 
 use std::{
     io,
@@ -255,8 +257,11 @@ impl Storage {
         is_partial: bool,
         update: impl FnOnce(Option<&ObjectRecord>) -> Option<ObjectRecord>,
     ) -> Option<CacheFillTap> {
+        // Load the record if only the disk tier knows the object.
+        self.object_record(&key);
+        let guard = self.update_lock.lock();
         let lookup = self.pending_lookup(&key);
-        let previous = self.object_record(&key);
+        let previous = self.record_in_memory(&key);
         let record = ObjectRecord { pending_lookup: lookup.clone(), ..update(previous.as_deref())? };
         let fits_bucket =
             record.version.is_strong && self.bucket_lengths.contains(&(range.end - range.start));
@@ -275,16 +280,21 @@ impl Storage {
                 bucket.save_index(&record.object);
             }
         }
-        let record = self.insert(key, record);
+        let record = self.insert_while_locked(key, record);
+        drop(guard);
         let disk_fill = self.start_disk_fill(&record, range.clone(), is_partial);
         let bucket = self.bucket().filter(|_| fits_bucket);
         let fill = bucket.and_then(|bucket| bucket.start_fill_after_lookup(lookup, &record.object, range));
         CacheFillTap::new(fill, disk_fill)
     }
 
-    /// Stores new headers for the current version of an object.
+    /// Stores new headers for a version, unless it has been evicted or replaced in the meantime.
     pub(super) fn refresh(&self, key: CacheKey, record: ObjectRecord) {
-        self.save_head_on_disk(&self.insert(key, record));
+        self.object_record(&key);
+        let _guard = self.update_lock.lock();
+        if self.record_in_memory(&key).is_some_and(|current| current.id() == record.id()) {
+            self.save_head_on_disk(&self.insert_while_locked(key, record));
+        }
     }
 
     fn start_disk_fill(
@@ -389,11 +399,6 @@ impl Storage {
             CacheEntry::Absent(_) | CacheEntry::TooSmall => None,
         };
         lookup.filter(|lookup| lookup.peek().is_none())
-    }
-
-    fn insert(&self, key: CacheKey, entry: ObjectRecord) -> Arc<ObjectRecord> {
-        let _guard = self.update_lock.lock();
-        self.insert_while_locked(key, entry)
     }
 
     fn insert_while_locked(&self, key: CacheKey, entry: ObjectRecord) -> Arc<ObjectRecord> {
@@ -574,9 +579,11 @@ impl Storage {
 
     /// Remembers that a response was too small to store, so that the next request can skip the lookup.
     pub(super) fn remember_if_too_small_to_cache(&self, key: CacheKey, response: &ResponseHead) {
-        let is_in_use =
-            matches!(self.entries.get(&key), Some(CacheEntry::Present(_) | CacheEntry::LookupPending(..)));
-        if self.is_too_small_to_cache(response) && !is_in_use {
+        if !self.is_too_small_to_cache(response) {
+            return;
+        }
+        let _guard = self.update_lock.lock();
+        if !matches!(self.entries.get(&key), Some(CacheEntry::Present(_) | CacheEntry::LookupPending(..))) {
             self.entries.insert(key, CacheEntry::TooSmall);
         }
     }
