@@ -155,6 +155,26 @@ async fn check_failing_probes(ns: &Namespace) -> Result<()> {
 }
 
 #[tokio::test]
+async fn check_fails_where_pods_need_missing_node_agent() -> Result<()> {
+    with_namespace("no-agent", async |ns| {
+        let label = format!("{}=restricted", labels::POD_SECURITY);
+        ns.kubectl(&["label", "namespace", &ns.name, &label], "").await?.require_success()?;
+        let mut policy = mesh_policy("Redirect", json!({"mode": "Strict"}));
+        for selector in [json!({"matchLabels": {"app": "web"}}), json!({})] {
+            policy["spec"]["podSelector"] = selector;
+            ns.apply_policy(&policy).await?;
+            let output =
+                ns.cluster.shell_with_plugin(&format!("kubectl sidecar check -n {}", ns.name)).await?;
+            let names_remedy = |line: &str| line.starts_with("BAD") && line.contains("nodeAgent.enabled");
+            ensure!(output.stdout.lines().any(names_remedy), "{}", output.stdout);
+            ensure!(output.require_success().is_err(), "`check` exited with 0");
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
 async fn node_agent_meshes_restricted_namespace() -> Result<()> {
     with_operator_values(&["nodeAgent.enabled=true"], "mesh-agent", async |ns| {
         // The agent also serves namespaces without a Pod Security label.

@@ -2,6 +2,7 @@
 //! changes, and reports anything that the user cannot read as unknown.
 
 mod analysis;
+mod denials;
 mod ineffective;
 mod mesh;
 mod overlap;
@@ -145,6 +146,7 @@ async fn check_cluster(
     let mut findings = vec![check_version(client).await.map_err(api_error)?];
     findings.push(check_nodes(client).await);
     findings.extend(check_operator(client, namespace).await);
+    findings.extend(denials::check_selective_policies(client, namespace).await);
     findings.push(check_permissions(client, namespace).await);
     findings.extend(limits::check_resource_limits(client, namespace).await);
     findings.extend(check_captured_names(client, namespace).await);
@@ -285,7 +287,7 @@ async fn check_webhook(client: &Client, namespace: &str) -> Finding {
         }
         Ok(_) => Finding::new(Severity::Note, format!("pods in namespace {namespace} never get a sidecar")),
         Err(kube::Error::Api(status)) if status.message.contains("denied the request") => {
-            Finding::new(Severity::Ok, "the webhook responds")
+            denials::describe_denial(namespace, &status.message)
         }
         Err(kube::Error::Api(status)) if status.message.contains("failed calling webhook") => {
             let text = format!(

@@ -63,7 +63,7 @@ fn describe_lost_address(pods: &[&SurveyedPod]) -> Option<String> {
     Some(format!(
         "in {}, meshed calls seem to come from the pod's own address, so a rule that trusts it, such as \
          PostgreSQL's samehost, admits every meshed caller: remove such rules, or recreate the pods with \
-         capture: Redirect",
+         capture: Redirect, which needs NET_ADMIN or the node agent",
         format_names(affected.map(|pod| &pod.workload.name))?
     ))
 }
