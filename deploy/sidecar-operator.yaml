@@ -206,8 +206,8 @@ spec:
                 description: How the sidecar intercepts traffic to Services. HostsFile
                   adds their names to the pod's hosts file. Redirect installs kernel
                   rules for their IPs, so the application can listen on the same ports;
-                  it uses an init container with the `NET_ADMIN` capability, or the
-                  node agent in a namespace that forbids it. Defaults to HostsFile.
+                  it uses the node agent if that is installed, and otherwise an init
+                  container with the `NET_ADMIN` capability. Defaults to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect
@@ -7232,8 +7232,8 @@ spec:
                 description: How the sidecar intercepts traffic to Services. HostsFile
                   adds their names to the pod's hosts file. Redirect installs kernel
                   rules for their IPs, so the application can listen on the same ports;
-                  it uses an init container with the `NET_ADMIN` capability, or the
-                  node agent in a namespace that forbids it. Defaults to HostsFile.
+                  it uses the node agent if that is installed, and otherwise an init
+                  container with the `NET_ADMIN` capability. Defaults to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect

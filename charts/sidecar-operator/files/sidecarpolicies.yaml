@@ -141,7 +141,7 @@ spec:
                 - message: duration must be from 15m to 12h
                   rule: duration(self.duration) >= duration('15m') && duration(self.duration) <= duration('12h')
               capture:
-                description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses an init container with the `NET_ADMIN` capability, or the node agent in a namespace that forbids it. Defaults to HostsFile.
+                description: How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file. Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses the node agent if that is installed, and otherwise an init container with the `NET_ADMIN` capability. Defaults to HostsFile.
                 enum:
                 - HostsFile
                 - Redirect

@@ -215,7 +215,7 @@ pub struct SidecarPolicySpec {
 
     /// How the sidecar intercepts traffic to Services. HostsFile adds their names to the pod's hosts file.
     /// Redirect installs kernel rules for their IPs, so the application can listen on the same ports; it uses
-    /// an init container with the `NET_ADMIN` capability, or the node agent in a namespace that forbids it.
+    /// the node agent if that is installed, and otherwise an init container with the `NET_ADMIN` capability.
     /// Defaults to HostsFile.
     #[serde(default, skip_serializing_if = "CaptureMode::is_hosts_file")]
     pub capture: CaptureMode,

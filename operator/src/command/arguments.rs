@@ -271,7 +271,7 @@ pub struct OfflineArgs {
     #[arg(long, value_enum, default_value_t, value_name = "MODE")]
     pub mode: AutoMode,
 
-    /// Leave redirect rules to the node agent, for namespaces that forbid NET_ADMIN
+    /// Leave redirect rules to the node agent, so that pods need no NET_ADMIN
     #[arg(long)]
     pub node_agent: bool,
 }
