@@ -33,6 +33,18 @@ async fn run_api_server_outage(ns: &Namespace) -> Result<()> {
     ns.cluster.run_cluster_script(&["start-apiserver"]).await.map(drop)
 }
 
+/// Waits until a new Service gets an endpoint. After an outage, each watch of Kubernetes' own controllers backs
+/// off for up to a minute, which would fail the next scenario.
+pub(crate) async fn wait_for_controllers(ns: &Namespace) -> Result<()> {
+    ns.apply(&backends("recovered", 1, &[])).await?;
+    let selector = "--selector=kubernetes.io/service-name=recovered";
+    let get = ["get", "endpointslices", selector, "--output=jsonpath={..addresses}"];
+    eventually(Duration::from_secs(120), "a new Service has an endpoint", async || {
+        Ok((!ns.kubectl(&get, "").await?.require_success()?.stdout.is_empty()).then_some(()))
+    })
+    .await
+}
+
 #[tokio::test]
 async fn traffic_survives_api_server_outage() -> Result<()> {
     with_exclusive_cluster("outage", async |ns| {
@@ -63,7 +75,7 @@ async fn traffic_survives_api_server_outage() -> Result<()> {
         ensure!(report.max_gap_ms < 10_000, "the sidecar did not recover without the API server: {report:?}");
         let backend_counts = restarted.wait_for_requests(300).await?;
         ensure!(backend_counts.len() == 3, "not all backends respond: {backend_counts:?}");
-        Ok(())
+        wait_for_controllers(ns).await
     })
     .await
 }
@@ -94,7 +106,8 @@ async fn webhook_admits_pods_before_operator_reconnects() -> Result<()> {
         ns.cluster.run_cluster_script(&["heal", &replicas]).await?;
         result.and(operator.wait_for_recovery().await)?;
         // The replicas never saw the old API server close their watches.
-        ns.apply_policy(&policy("web", &[listener("web", 9001, &[service_backend("web")])])).await.map(drop)
+        ns.apply_policy(&policy("web", &[listener("web", 9001, &[service_backend("web")])])).await?;
+        wait_for_controllers(ns).await
     })
     .await
 }

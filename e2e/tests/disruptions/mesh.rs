@@ -16,6 +16,8 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 use testkit::{built_binary_path, eventually};
 
+use crate::api_server::wait_for_controllers;
+
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test]
@@ -35,7 +37,8 @@ async fn sidecars_restart_without_api_server() -> Result<()> {
         let result = restart_and_call(ns, &pods).await;
         ns.cluster.run_cluster_script(&["start-apiserver"]).await?;
         Operator::new(&ns.cluster).wait_for_recovery().await?;
-        result
+        result?;
+        wait_for_controllers(ns).await
     })
     .await
 }
