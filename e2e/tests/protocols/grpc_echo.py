@@ -52,11 +52,11 @@ class Echo(grpc.GenericRpcHandler):
         return message
 
     def hang(self, message, context):
-        ended = threading.Event()
-        context.add_callback(ended.set)
+        # grpcio does not resume the generator if the cancellation arrives first.
+        context.add_callback(self.cancelled.set)
         yield b"begun"
-        if ended.wait(20):
-            self.cancelled.set()
+        # Returning would also run the callback, so this must outlast the wait in was_cancelled.
+        self.cancelled.wait(60)
 
     def was_cancelled(self, message, context):
         return b"yes" if self.cancelled.wait(20) else b"no"
