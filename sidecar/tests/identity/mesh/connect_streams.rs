@@ -100,6 +100,7 @@ fn client_can_send_after_server_has_finished() {
     let (address, _sidecars) = start(serve::<false>, &["Detect"], "Detect");
     run(async {
         let (response, mut output) = open(address, false).await.unwrap();
+        assert_eq!(response.status(), 200);
         output.send_data("quit".into(), false).unwrap();
         read_to_end(response.into_body()).await;
         output.send_data("late".into(), true).unwrap();
