@@ -34,14 +34,28 @@ fn weighted_policy(old: u32, new: u32) -> Value {
     policy("routes", &[listener])
 }
 
+/// Waits until both Services have a ready endpoint. The EndpointSlice controller can lag behind a rollout.
+async fn wait_for_backends(ns: &Namespace) -> Result<()> {
+    for name in ["old", "new"] {
+        ns.wait_for_rollout(name).await?;
+        let selector = format!("kubernetes.io/service-name={name}");
+        let ready = "jsonpath={.items[*].endpoints[*].conditions.ready}";
+        eventually(PROPAGATION_TIMEOUT, "the Service has a ready endpoint", async || {
+            let output = ns.kubectl(&["get", "endpointslices", "-l", &selector, "-o", ready], "").await?;
+            Ok(output.require_success()?.stdout.contains("true").then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn weighted_routes_shift_traffic_without_failures() -> Result<()> {
     with_namespace("routes", async |ns| {
         // Weights apply per site, regardless of its number of backends.
         ns.apply(&[backends("old", 2, &[]), backends("new", 1, &[])].concat()).await?;
         ns.apply_policy(&weighted_policy(1, 0)).await?;
-        ns.wait_for_rollout("old").await?;
-        ns.wait_for_rollout("new").await?;
+        wait_for_backends(ns).await?;
         let report_port = LOAD_REPORT_PORT.to_string();
         let client = pod("client", &LoadGenerator::container_args("http://old/", &report_port));
         ns.apply(&[with_injection_enabled(client)]).await?;
@@ -109,8 +123,7 @@ async fn http_route_shifts_traffic_transparently() -> Result<()> {
         ns.apply(&[backends("old", 1, &[]), backends("new", 1, &[])].concat()).await?;
         let listener = json!({"name": "web", "service": {"name": "old", "port": 80}});
         ns.apply_policy(&policy("routes", &[listener])).await?;
-        ns.wait_for_rollout("old").await?;
-        ns.wait_for_rollout("new").await?;
+        wait_for_backends(ns).await?;
         let report_port = LOAD_REPORT_PORT.to_string();
         let client = pod("client", &LoadGenerator::container_args("http://old/", &report_port));
         ns.apply(&[with_injection_enabled(client)]).await?;
@@ -156,8 +169,7 @@ async fn route_change_propagates_without_restarts() -> Result<()> {
         ns.apply(&[backends("old", 1, &[]), backends("new", 1, &[])].concat()).await?;
         let listener = json!({"name": "web", "service": {"name": "old", "port": 80}});
         ns.apply_policy(&policy("routes", &[listener])).await?;
-        ns.wait_for_rollout("old").await?;
-        ns.wait_for_rollout("new").await?;
+        wait_for_backends(ns).await?;
         let names: Vec<String> = (0..CLIENT_COUNT).map(|number| format!("client-{number}")).collect();
         let report_port = LOAD_REPORT_PORT.to_string();
         let mut arguments = LoadGenerator::container_args("http://old/", &report_port);
