@@ -172,9 +172,11 @@ measure_cache_memory() {
   say "$CACHE_CONCURRENCY concurrent downloads of 1 GiB"
   start_proxies ours-near
   sleep 2
-  idle=$(peak_rss_mib ours-near)
+  idle=$(charged_mib ours-near)
+  peak_begin ours-near
   curl -sS --max-time 15 --limit-rate 10M -Z --parallel-immediate --parallel-max "$CACHE_CONCURRENCY" -o /dev/null "$(url ours-near "/huge/[1-$CACHE_CONCURRENCY]")" 2>/dev/null || true
-  sample "cache memory" ours 1 "$(awk -v now="$(peak_rss_mib ours-near)" -v idle="$idle" 'BEGIN {print now - idle}')"
+  peak_end ours-near
+  sample "cache memory" ours 1 "$(awk -v now="$PEAK_MIB" -v idle="$idle" 'BEGIN {print now - idle}')"
 }
 
 # Measures peak memory with slow readers of a cached object and concurrent cache fills.
@@ -185,11 +187,13 @@ measure_cache_crowd() {
     stop ours-near
     start_proxies ours-near
     warm_cache ours-near "/eight/$round"
+    peak_begin ours-near
     download_concurrently 50 500k "/eight/$round#[1-50]" &
     readers=$!
     download_concurrently 10 10M "/huge/crowd-$round-[1-10]"
     wait "$readers"
-    sample "cache crowd memory" ours "$round" "$(peak_rss_mib ours-near)"
+    peak_end ours-near
+    sample "cache crowd memory" ours "$round" "$PEAK_MIB"
   done
 }
 

@@ -4,8 +4,6 @@
 
 # Number of 64 MiB downloads per sample.
 DISK_LARGE_DOWNLOADS=16
-# The injector's default limit.
-DISK_MEMORY_LIMIT_MIB=128
 
 prepare_disk() {
   local name
@@ -139,15 +137,17 @@ measure_cache_disk_pods() {
 # Reads a working set of four times the sidecar's memory limit, to which the page cache counts.
 measure_cache_disk_limit() {
   local round number before begin elapsed name="a working set above the memory limit"
-  local objects=$((4 * DISK_MEMORY_LIMIT_MIB / 8))
+  local objects=$((4 * SIDECAR_LIMIT_MIB / 8))
   [[ $(stat -f -c %T "$WORK") != tmpfs ]] || { skip "$name" "$WORK is in memory; set TMPDIR to a directory on a disk"; return 0; }
-  create_cgroup $((DISK_MEMORY_LIMIT_MIB << 20)) || { skip "$name" "$SKIP_REASON"; return 0; }
   for ((number = 1; number <= objects; number++)); do ln -f "$WORK/files/eight" "$WORK/files/set-$number"; done
   start_cache_proxies ours-disk
+  peak_begin ours-disk
   # The sidecar skips fills while the disk is behind, so one pass may not store everything.
   for _ in 1 2 3; do read_working_set "$objects"; done
   [[ $(curl -sS --fail --max-time 60 "$(url ours-disk "/fresh/set-[1-$objects]")" | cksum) == "$(cat "$WORK/files/set-"* | cksum)" ]] ||
     die "the sidecar returns wrong bytes for the working set"
+  # Polling would slow the timed passes down.
+  peak_end ours-disk
   for ((round = 1; round <= ROUNDS; round++)); do
     say "$name, round $round of $ROUNDS"
     before=$(received_bytes ours-disk)
@@ -157,10 +157,8 @@ measure_cache_disk_limit() {
     sample "cache disk limit rate" ours "$round" "$(divide $((objects * 8 * 1000000)) "$elapsed")"
     sample "cache disk limit missed" ours "$round" "$(divide $((100 * ($(received_bytes ours-disk) - before))) $((objects * 8 << 20)))"
   done
-  (($(cgroup_limit_hits) > 0)) || die "the sidecar never reached its memory limit" "check that the disk has enough free space for the cache"
-  sample "cache disk limit memory" ours 1 "$(peak_rss_mib ours-disk)"
-  stop ours-disk
-  remove_cgroup
+  (($(cgroup_limit_hits ours-disk) > 0)) || die "the sidecar never reached its memory limit" "check that the disk has enough free space for the cache"
+  sample "cache disk limit memory" ours 1 "$PEAK_MIB"
 }
 
 # read_working_set OBJECTS: downloads each object once, eight at a time. Aborts on a failure or an OOM kill.
@@ -168,6 +166,6 @@ read_working_set() {
   local complete
   complete=$(curl --no-progress-meter --max-time 60 -Z --parallel-immediate --parallel-max 8 -o /dev/null -w '%{http_code} %{size_download}\n' \
     "$(url ours-disk "/fresh/set-[1-$1]")" | grep -cx "200 $((8 << 20))") || true
-  [[ $(cgroup_oom_kills) == 0 ]] || die "the sidecar was killed for exceeding $DISK_MEMORY_LIMIT_MIB MiB"
+  require_no_oom_kill ours-disk
   ((complete == $1)) || die "only $complete of $1 downloads succeeded"
 }

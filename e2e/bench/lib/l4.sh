@@ -126,21 +126,20 @@ measure_l4_connect() {
   done
 }
 
-# Excludes kernel memory, which is the same for all proxies.
 measure_l4_idle() {
   local round program before reply pid rounds=$((ROUNDS < 3 ? ROUNDS : 3))
   for ((round = 1; round <= rounds; round++)); do
     say "$L4_IDLE_CONNECTIONS idle connections, round $round of $rounds"
     for program in ours-tcp haproxy-tcp nginxstream; do
       start_l4 "$program"
-      before=$(private_mib "$program")
+      before=$(charged_mib "$program")
       coproc IDLE { exec "$WORK/streams" idle "127.0.0.1:${PORTS[$program]}" "$L4_IDLE_CONNECTIONS" 2>"$WORK/streams.log"; }
       pid=$IDLE_PID
       reply=
       read -r -t 60 reply <&"${IDLE[0]}" || true
       [[ $reply == there ]] || { tail -5 "$WORK/streams.log" >&2; die "$program did not accept $L4_IDLE_CONNECTIONS connections"; }
       sleep 1
-      l4_sample "l4 idle" "$program" "$round" "$(growth_kib "$before" "$(private_mib "$program")" "$L4_IDLE_CONNECTIONS")"
+      l4_sample "l4 idle" "$program" "$round" "$(growth_kib "$before" "$(charged_mib "$program")" "$L4_IDLE_CONNECTIONS")"
       echo go >&"${IDLE[1]}"
       wait "$pid" || true
       stop "$program"

@@ -31,16 +31,19 @@ run_many() {
     command=("$WORK/sidecar" run --config "$file" --threads "$THREADS" --admin-address "127.0.0.1:$PORT")
   fi
   for round in 1 2; do
-    stop "$1"
     deadline=$((SECONDS + 30))
     begin=${EPOCHREALTIME/./}
-    start "$1" "${command[@]}"
+    # Joining a cgroup would add to the startup time.
+    SIDECAR_LIMIT_MIB='' start "$1" "${command[@]}"
     until http_get_ok "$port" /; do
       ((SECONDS < deadline)) || { tail -5 "$WORK/$1.log" >&2; die "$1 did not serve $3 $2 in 30 s"; }
     done
     end=${EPOCHREALTIME/./}
     sample "many $2 $3 ready" "$1" "$round" "$(divide $((end - begin)) 1000)"
+    stop "$1"
   done
+  start "$1" "${command[@]}"
+  await_response "$1" "$port" /
   # Wait for the first health check of every backend.
   sleep 6
   for round in 1 2; do
@@ -48,7 +51,7 @@ run_many() {
     sleep "$MANY_SECONDS"
     cpu_end
     sample "many $2 $3 checks" "$1" "$round" "$(divide "$CPU_US" "$((MANY_SECONDS * 10000))")"
-    sample "many $2 $3 memory" "$1" "$round" "$(pss_mib "$1")"
+    sample_memory "many $2 $3 memory" "$1" "$round"
   done
   stop "$1"
 }

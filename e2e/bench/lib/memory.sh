@@ -21,10 +21,12 @@ measure_memory() {
       stop "$program"
 
       start_proxy "$program"
+      peak_begin "$program"
       open_connections upload "$program"
-      sample "memory uploads half" "$program" "$round" "$(pss_mib "$program")"
+      sample_memory "memory uploads half" "$program" "$round"
       finish_connections "$program"
-      sample "memory uploads peak" "$program" "$round" "$(peak_pss_mib "$program")"
+      peak_end "$program"
+      sample "memory uploads peak" "$program" "$round" "$PEAK_MIB"
       stop "$program"
     done
   done

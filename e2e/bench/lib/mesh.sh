@@ -25,9 +25,8 @@ measure_steady_rate() {
       [[ $program != direct ]] || continue
       sample "$key cpu" "$program" "$round" "$(cpu_per_call)"
       [[ $2 == http ]] || continue
-      sample "$key memory" "$program" "$round" "$(pss_mib "$program-client" "$program-server")"
-      sample "$key client private" "$program" "$round" "$(private_mib "$program-client")"
-      sample "$key server private" "$program" "$round" "$(private_mib "$program-server")"
+      sample_memory "$key client memory" "$program" "$round" "$program-client"
+      sample_memory "$key server memory" "$program" "$round" "$program-server"
     done
     for program in "${MESH_PROGRAMS[@]}"; do
       sample "$key added p50" "$program" "$round" $((${p50[$program]} - ${p50[direct]}))

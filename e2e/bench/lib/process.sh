@@ -8,10 +8,11 @@ AS_NOBODY=(setpriv --no-new-privs --inh-caps=-all)
 ((EUID != 0)) || AS_NOBODY+=(--reuid=65534 --regid=65534 --clear-groups --bounding-set=-all)
 
 # start NAME COMMAND...: runs COMMAND in the background in $WORK. HAProxy requires an accessible working
-# directory. The process joins CGROUP if that is set.
+# directory. After use_cgroups, the process gets its own cgroup.
 start() {
+  [[ -z $SIDECAR_LIMIT_MIB ]] || create_cgroup "$@"
   (
-    [[ -z ${CGROUP:-} ]] || echo "$BASHPID" >"$CGROUP/cgroup.procs"
+    [[ -z ${CGROUP[$1]:-} ]] || echo "$BASHPID" >"${CGROUP[$1]}/cgroup.procs"
     cd "$WORK" && exec "${AS_NOBODY[@]}" "${@:2}"
   ) >"$WORK/$1.log" 2>&1 </dev/null &
   PID[$1]=$!
@@ -26,6 +27,7 @@ stop() {
   while kill -0 "$pid" 2>/dev/null && ((SECONDS < deadline)); do sleep 0.02; done
   kill -KILL "$pid" 2>/dev/null || true
   wait "$pid" 2>/dev/null || true
+  remove_cgroup "$1"
 }
 
 stop_all() { stop_together "${!PID[@]}"; }
@@ -131,34 +133,4 @@ cpu_end() {
   else
     CPU_US=$(((CPU_TICKS - CPU_BEFORE[1]) * 1000000 / $(getconf CLK_TCK)))
   fi
-}
-
-# pss_mib NAMES...: prints the proportional set size of the processes and their children. Unlike a sum of resident
-# sizes, it counts a page that they share once.
-pss_mib() { sum_mib smaps_rollup Pss "$@"; }
-
-# private_mib NAMES...: like pss_mib, without the pages of binaries and libraries.
-private_mib() { sum_mib smaps_rollup Pss_Anon "$@"; }
-
-peak_rss_mib() { sum_mib status VmHWM "$1"; }
-
-# The kernel records no peak of the PSS, so this adds the amount by which resident memory has shrunk from its peak.
-peak_pss_mib() {
-  awk -v pss="$(pss_mib "$1")" -v peak="$(peak_rss_mib "$1")" -v now="$(sum_mib status VmRSS "$1")" 'BEGIN {print pss + peak - now}'
-}
-
-# growth_kib BEFORE_MIB AFTER_MIB COUNT: prints the growth per item.
-growth_kib() { awk -v before="$1" -v after="$2" -v count="$3" 'BEGIN {print (after - before) * 1024 / count}'; }
-
-# sample_memory FIGURE PROGRAM ROUND
-sample_memory() {
-  sample "$1" "$2" "$3" "$(pss_mib "$2")"
-  sample "$1 private" "$2" "$3" "$(private_mib "$2")"
-}
-
-# sum_mib PROC_FILE FIELD NAMES...
-sum_mib() {
-  local pid files=()
-  for pid in $(process_pids "${@:3}"); do files+=("/proc/$pid/$1"); done
-  awk -v field="$2:" '$1 == field {total += $2} END {printf "%.6f\n", total / 1024}' "${files[@]}"
 }

@@ -65,10 +65,10 @@ sample_mesh_idle() {
   local before
   (($2 == 1)) || start_pair "$1"
   run_calls "$1" connect -rate "$CONNECT_RATE" -duration 0.1s
-  before=$(private_mib "$1-client" "$1-server")
+  before=$(charged_mib "$1-client" "$1-server")
   start_daemon "$1-client" application idle idle "$SERVICE_IP:8082" -count "$MESH_IDLE_CONNECTIONS"
   sleep 1
-  sample "mesh idle" "$1" "$2" "$(growth_kib "$before" "$(private_mib "$1-client" "$1-server")" "$MESH_IDLE_CONNECTIONS")"
+  sample "mesh idle" "$1" "$2" "$(growth_kib "$before" "$(charged_mib "$1-client" "$1-server")" "$MESH_IDLE_CONNECTIONS")"
   stop idle
 }
 
@@ -113,7 +113,7 @@ measure_mesh_pods() {
     sample "mesh pods handshakes" "$program" 1 "$(divide $((100 * latest)) "${RESULT[0]}")"
     sample "mesh pods connects" "$program" 1 "$(divide $((100 * $(take_counter "$program" accepted))) "${RESULT[0]}")"
     sample "mesh pods total" "$program" 1 $((earlier + latest))
-    sample "mesh pods private" "$program" 1 "$(private_mib "$program-client")"
+    sample_memory "mesh pods memory" "$program" 1 "$program-client"
   done
 }
 
@@ -137,7 +137,7 @@ measure_mesh_callers() {
     cpu_end
     sample "mesh callers cpu" "$program" 1 "$(divide "$CPU_US" $((CALLER_PODS * CALLER_BURST_REQUESTS)))"
     sample "mesh callers tunnels" "$program" 1 "$(count_tunnels "$program")"
-    sample "mesh callers private" "$program" 1 "$(private_mib "$program-server")"
+    sample_memory "mesh callers memory" "$program" 1 "$program-server"
     stop_all
     remove_namespaces
   done
@@ -149,4 +149,5 @@ start_load() { start_in "$1" application "$1-load" "$WORK/calls" http "$SERVICE_
 finish_load() {
   wait "${PID[$1-load]}" || die "requests from $1 failed: $(<"$WORK/$1-load.log")"
   unset "PID[$1-load]"
+  remove_cgroup "$1-load"
 }
