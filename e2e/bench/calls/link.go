@@ -11,6 +11,9 @@ import (
 // maxQueuedPackets exceeds what the pods' socket buffers can have in flight, so the link loses nothing.
 const maxQueuedPackets = 1 << 16
 
+// offloadHeaderSize is the size of the virtio_net_hdr that precedes each packet.
+const offloadHeaderSize = 10
+
 type packet struct {
 	due     time.Time
 	content []byte
@@ -30,16 +33,17 @@ func runLink(o options) error {
 	}
 	fmt.Println("ready")
 	directions := map[[4]byte]*direction{}
-	buffer := make([]byte, 1<<16)
+	buffer := make([]byte, offloadHeaderSize+1<<16)
 	for {
 		size, err := unix.Read(device, buffer)
 		if err != nil {
 			return err
 		}
-		if version := buffer[0] >> 4; version != 4 {
+		ip := buffer[offloadHeaderSize:size]
+		if version := ip[0] >> 4; version != 4 {
 			continue
 		}
-		source := [4]byte(buffer[12:16])
+		source := [4]byte(ip[12:16])
 		d := directions[source]
 		if d == nil {
 			d = &direction{packets: make(chan packet, maxQueuedPackets)}
@@ -49,7 +53,7 @@ func runLink(o options) error {
 		if now := time.Now(); now.After(d.busyUntil) {
 			d.busyUntil = now
 		}
-		d.busyUntil = d.busyUntil.Add(time.Duration(size) * time.Microsecond / time.Duration(o.rate))
+		d.busyUntil = d.busyUntil.Add(time.Duration(len(ip)) * time.Microsecond / time.Duration(o.rate))
 		d.packets <- packet{d.busyUntil.Add(o.delay), bytes.Clone(buffer[:size])}
 	}
 }
@@ -68,10 +72,14 @@ func openTun(name string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
+	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
 	device, err := unix.Open("/dev/net/tun", unix.O_RDWR, 0)
 	if err != nil {
 		return 0, err
 	}
-	return device, unix.IoctlIfreq(device, unix.TUNSETIFF, request)
+	if err := unix.IoctlIfreq(device, unix.TUNSETIFF, request); err != nil {
+		return 0, err
+	}
+	// Without segmentation offload, this program's CPU time would limit a link with an MTU of 1,500.
+	return device, unix.IoctlSetInt(device, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM|unix.TUN_F_TSO4)
 }
