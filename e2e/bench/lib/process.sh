@@ -127,8 +127,10 @@ cpu_begin() {
 }
 
 cpu_end() {
+  local thread exited=
   cpu_read "${CPU_PIDS[@]}"
-  if [[ -n $CPU_THREADS && $CPU_THREADS == "${CPU_BEFORE[2]}" ]]; then
+  for thread in ${CPU_BEFORE[2]}; do [[ "$CPU_THREADS " == *" $thread "* ]] || exited=1; done
+  if [[ -n $CPU_THREADS && -z $exited ]]; then
     CPU_US=$(((CPU_NS - CPU_BEFORE[0]) / 1000))
   else
     CPU_US=$(((CPU_TICKS - CPU_BEFORE[1]) * 1000000 / $(getconf CLK_TCK)))
