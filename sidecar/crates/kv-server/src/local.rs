@@ -8,7 +8,7 @@ use std::{
 };
 
 use gossip::{Node, NodeSettings, Now};
-use sidecar_base::clock::since_epoch;
+use sidecar_base::{clock::since_epoch, release_free_memory};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep_until},
@@ -25,6 +25,10 @@ use super::{
     watchers::{Watcher, Watchers},
 };
 
+/// Free memory is returned to the kernel each time the store has discarded this much. The allocator
+/// would wait for a second, in which a busy store frees many times its size.
+const RELEASE_STEP_BYTES: u64 = 8 << 20;
+
 pub(super) struct LocalStore {
     node: RefCell<Node>,
     settings: RefCell<NodeSettings>,
@@ -39,6 +43,8 @@ pub(super) struct LocalStore {
     next_tick: Cell<Duration>,
     /// Notified when the node needs a tick earlier than scheduled.
     tick_rescheduled: Notify,
+    /// The node's count of discarded bytes when free memory was last released.
+    discarded_at_release: Cell<u64>,
     /// Backends of the sidecar's listeners.
     pub(super) listener_backends: RefCell<Vec<ListenerBackends>>,
     pub(super) stats: Arc<StoreStats>,
@@ -69,6 +75,7 @@ impl LocalStore {
             watchers: Watchers::default(),
             next_tick: Cell::new(Duration::MAX),
             tick_rescheduled: Notify::new(),
+            discarded_at_release: Cell::new(0),
             listener_backends: RefCell::default(),
             stats,
         }
@@ -153,6 +160,15 @@ impl LocalStore {
         self.watchers.notify(&self.node());
         if self.node().next_tick() < self.next_tick.get() {
             self.tick_rescheduled.notify_one();
+        }
+        self.release_discarded_memory();
+    }
+
+    fn release_discarded_memory(&self) {
+        let bytes = self.node().discarded_bytes();
+        if bytes.abs_diff(self.discarded_at_release.get()) >= RELEASE_STEP_BYTES {
+            self.discarded_at_release.set(bytes);
+            release_free_memory();
         }
     }
 

@@ -9,7 +9,10 @@ use std::{
 };
 
 use gossip::{Node, WriteCondition, WriteError};
-use sidecar_net::WorkerQueue;
+use sidecar_net::{
+    WorkerQueue,
+    memory::{self, MemoryLevel},
+};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::spawn_local,
@@ -151,13 +154,22 @@ pub(super) async fn run(
         AbortOnDropHandle::new(spawn_local(publish_readiness(Rc::clone(&local), readiness)));
     let mut status_timer = interval(STATUS_INTERVAL);
     status_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut last_revision = 0;
     loop {
         tokio::select! {
             command = commands.recv() => match command {
                 Some(command) => handle_command(&local, &peers, &lifecycle_tx, command),
                 None => return,
             },
-            _ = status_timer.tick() => local.publish_status(),
+            _ = status_timer.tick() => {
+                local.publish_status();
+                // Each thread has its own heap, and the memory monitor does not reach this one.
+                let revision = local.node().revision();
+                if revision != last_revision || memory::level() > MemoryLevel::Normal {
+                    sidecar_base::release_free_memory();
+                }
+                last_revision = revision;
+            }
         }
     }
 }

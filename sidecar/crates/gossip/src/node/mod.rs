@@ -1353,6 +1353,12 @@ impl Node {
         }
     }
 
+    /// Returns the total size of the values that were ever removed or resized. It tells the driver when the
+    /// allocator may have memory to release.
+    pub fn discarded_bytes(&self) -> u64 {
+        self.store.discarded_bytes()
+    }
+
     /// Returns [`NodeStatus::readiness`] without computing the full status.
     pub fn readiness(&self) -> Readiness {
         self.startup.readiness()

@@ -26,33 +26,33 @@ impl KeyIndex {
 
     pub(crate) fn find(&self, key: &[u8], slots: &SlotArena) -> Option<SlotId> {
         let (_, block) = self.blocks.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
-        let index = block.binary_search_by(|id| slots[*id].key().cmp(key)).ok()?;
+        let index = block.binary_search_by(|id| slots.key(*id).cmp(key)).ok()?;
         Some(block[index])
     }
 
     /// Inserts a value. Its key must not be in the index yet.
     pub(crate) fn insert(&mut self, id: SlotId, slots: &SlotArena) {
-        let key = slots[id].key();
+        let key = slots.key(id);
         let Some((_, block)) = self.blocks.range_mut::<[u8], _>((Unbounded, Included(key))).next_back()
         else {
             return;
         };
-        let index = block.partition_point(|other| slots[*other].key() < key);
+        let index = block.partition_point(|other| slots.key(*other) < key);
         block.insert(index, id);
         if block.len() > MAX_BLOCK_LEN {
             // If the new key sorts last, move only that key to the new block. Inserting keys in order then
             // produces full blocks.
             let middle = if index == MAX_BLOCK_LEN { MAX_BLOCK_LEN } else { MAX_BLOCK_LEN / 2 };
             let upper = block.split_off(middle);
-            self.blocks.insert(slots[upper[0]].key().into(), upper);
+            self.blocks.insert(slots.key(upper[0]).into(), upper);
         }
     }
 
     pub(crate) fn remove(&mut self, id: SlotId, slots: &SlotArena) {
-        let key = slots[id].key();
+        let key = slots.key(id);
         let mut preceding = self.blocks.range_mut::<[u8], _>((Unbounded, Included(key)));
         let Some((first, block)) = preceding.next_back() else { return };
-        if let Ok(index) = block.binary_search_by(|other| slots[*other].key().cmp(key)) {
+        if let Ok(index) = block.binary_search_by(|other| slots.key(*other).cmp(key)) {
             block.remove(index);
         }
         if block.len() < MAX_BLOCK_LEN / 8
@@ -75,7 +75,7 @@ impl KeyIndex {
         let mut blocks = self.blocks.range::<[u8], _>((Unbounded, Included(key)));
         let first = blocks.next_back().map_or(&[][..], |(_, block)| block);
         let skipped = match after {
-            Some(key) => first.partition_point(|id| slots[*id].key() <= key),
+            Some(key) => first.partition_point(|id| slots.key(*id) <= key),
             None => 0,
         };
         let rest = self.blocks.range::<[u8], _>((Excluded(key), Unbounded)).flat_map(|(_, block)| block);

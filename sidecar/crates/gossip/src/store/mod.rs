@@ -10,6 +10,7 @@
 mod digest;
 mod history;
 mod key_index;
+mod log;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -27,7 +28,7 @@ pub(crate) use self::{
 };
 use self::{
     key_index::KeyIndex,
-    slots::{Slot, SlotArena},
+    slots::SlotArena,
     tombstones::{Tombstone, TombstoneWindow},
     trie::DigestTrie,
 };
@@ -38,7 +39,7 @@ use crate::{clock::Timestamp, version::Version};
 const TIME_WINDOW_SHIFT_BITS: u32 = 16 + 19;
 
 /// Bytes that a value uses in addition to its key and data: its slot, its share of the key index and trie,
-/// and allocator overhead.
+/// and its header in the log.
 pub(crate) const VALUE_OVERHEAD_BYTES: usize = 96;
 
 /// A fixed-length interval of hybrid clock time. Low watermarks fall on window boundaries.
@@ -110,6 +111,10 @@ impl Store {
         self.value_bytes
     }
 
+    pub(crate) fn discarded_bytes(&self) -> u64 {
+        self.slots.discarded_bytes
+    }
+
     pub(crate) fn tombstone_bytes(&self) -> usize {
         self.tombstones.values().map(TombstoneWindow::bytes).sum()
     }
@@ -145,8 +150,8 @@ impl Store {
     pub(crate) fn entry(&self, id: EntryId) -> StoredEntry<'_> {
         match id {
             EntryId::Value(slot) => {
-                let slot = &self.slots[slot];
-                StoredEntry { key: slot.key(), version: slot.version, value: slot.value() }
+                let version = self.slots[slot].version;
+                StoredEntry { key: self.slots.key(slot), version, value: self.slots.value(slot) }
             }
             EntryId::Tombstone { key_hash, timestamp } => {
                 let (key, version) = match self.tombstone(key_hash, timestamp) {
@@ -219,7 +224,7 @@ impl Store {
 
     pub(crate) fn are_all_keys_local_only(&self) -> bool {
         (self.all_tombstones_local_only || self.tombstones.is_empty())
-            && self.slots.iter().all(|slot| slot.is_local_only || slot.is_free())
+            && self.slots.iter().all(|slot| slot.is_local_only)
     }
 
     /// Marks all keys as never seen by another node, or clears that mark. Takes time linear in the number of
@@ -245,8 +250,8 @@ impl Store {
         match current {
             Some(EntryId::Value(id)) if !version.is_tombstone() => {
                 self.remove_from_trie(id);
+                self.slots.set_value(id, key, value);
                 let slot = &mut self.slots[id];
-                slot.set_data(key, value);
                 slot.version = version;
                 (slot.is_unacknowledged, slot.is_local_only) = (false, false);
                 self.add_to_trie(id);
@@ -263,7 +268,7 @@ impl Store {
             self.all_tombstones_local_only = false;
             return EntryId::Tombstone { key_hash, timestamp: version.timestamp };
         }
-        let id = self.slots.insert(Slot::new(key, key_hash, version, value));
+        let id = self.slots.insert(key, key_hash, version, value);
         self.key_index.insert(id, &self.slots);
         self.add_to_trie(id);
         EntryId::Value(id)

@@ -1,9 +1,10 @@
-//! An arena of values and their keys, addressed by stable IDs. It is allocated in pages, so growing never
-//! copies the slots.
+//! An arena of values and their keys, addressed by stable IDs. Slots are allocated in pages, so growing never
+//! copies them. They are kept without gaps, so that pages are freed as values are removed.
 
+use super::log::{Record, RecordLog};
 use crate::version::Version;
 
-/// Index of a value in the arena.
+/// Identifies a value in the arena.
 pub(crate) type SlotId = u32;
 
 /// Sentinel that terminates a linked list of slots.
@@ -12,13 +13,18 @@ pub(crate) const NO_SLOT: SlotId = SlotId::MAX;
 /// Must be a power of two. One page takes 224 KiB.
 const SLOTS_PER_PAGE: usize = 4096;
 
+/// The position of an empty slot that all unused IDs refer to. Its version tells holders of a stale ID that
+/// the value has been removed.
+const VACANT_POSITION: u32 = 0;
+
 #[derive(Debug)]
 pub(crate) struct Slot {
-    /// The key followed by the value, so that an entry needs only one allocation.
-    data: Box<[u8]>,
+    id: SlotId,
+    /// The key followed by the value.
+    record: Record,
     pub(crate) key_hash: u64,
     pub(crate) version: Version,
-    /// The next slot in the same trie leaf, or in the free list.
+    /// The next slot in the same trie leaf.
     pub(crate) next: SlotId,
     key_length: u16,
     /// This is a local write that no peer has acknowledged yet.
@@ -28,101 +34,118 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    pub(crate) fn new(key: &[u8], key_hash: u64, version: Version, value: &[u8]) -> Self {
-        let mut slot = Self {
-            data: Box::default(),
-            key_hash,
-            version,
+    fn vacant() -> Self {
+        Self {
+            id: NO_SLOT,
+            record: Record::default(),
+            key_hash: 0,
+            version: Version::NONE,
             next: NO_SLOT,
             key_length: 0,
             is_unacknowledged: false,
             is_local_only: false,
-        };
-        slot.set_data(key, value);
-        slot
-    }
-
-    pub(crate) fn set_data(&mut self, key: &[u8], value: &[u8]) {
-        let mut data = Vec::with_capacity(key.len() + value.len());
-        data.extend_from_slice(key);
-        data.extend_from_slice(value);
-        self.data = data.into_boxed_slice();
-        // The length fits, because every input path rejects longer keys.
-        self.key_length = key.len() as u16;
-    }
-
-    pub(crate) fn key(&self) -> &[u8] {
-        &self.data[..usize::from(self.key_length)]
-    }
-
-    pub(crate) fn value(&self) -> &[u8] {
-        &self.data[usize::from(self.key_length)..]
+        }
     }
 
     pub(crate) fn data_len(&self) -> usize {
-        self.data.len()
-    }
-
-    /// Returns whether the slot is unused. Stored keys are never empty.
-    pub(crate) fn is_free(&self) -> bool {
-        self.key_length == 0
+        self.record.len()
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct SlotArena {
     pages: Vec<Vec<Slot>>,
-    free_head: SlotId,
+    /// The position in `pages` of each ID's slot.
+    positions: Vec<u32>,
+    free_ids: Vec<SlotId>,
+    log: RecordLog,
+    /// Total size of all records that were ever removed.
+    pub(super) discarded_bytes: u64,
 }
 
 impl SlotArena {
     pub(crate) fn new() -> Self {
-        Self { pages: Vec::new(), free_head: NO_SLOT }
-    }
-
-    pub(crate) fn insert(&mut self, slot: Slot) -> SlotId {
-        if self.free_head != NO_SLOT {
-            let id = self.free_head;
-            self.free_head = self[id].next;
-            self[id] = slot;
-            return id;
-        }
-        if self.pages.last().is_none_or(|page| page.len() == SLOTS_PER_PAGE) {
+        Self {
             // Let the first page grow on demand, so that a small store uses little memory.
-            self.pages.push(if self.pages.is_empty() {
-                Vec::new()
-            } else {
-                Vec::with_capacity(SLOTS_PER_PAGE)
-            });
-        }
-        let page_start = (self.pages.len() - 1) * SLOTS_PER_PAGE;
-        match self.pages.last_mut() {
-            Some(page) => {
-                page.push(slot);
-                (page_start + page.len() - 1) as SlotId
-            }
-            None => NO_SLOT,
+            pages: vec![vec![Slot::vacant()]],
+            positions: Vec::new(),
+            free_ids: Vec::new(),
+            log: RecordLog::new(),
+            discarded_bytes: 0,
         }
     }
 
+    pub(crate) fn key(&self, id: SlotId) -> &[u8] {
+        let slot = &self[id];
+        &self.log.get(slot.record)[..usize::from(slot.key_length)]
+    }
+
+    pub(crate) fn value(&self, id: SlotId) -> &[u8] {
+        let slot = &self[id];
+        &self.log.get(slot.record)[usize::from(slot.key_length)..]
+    }
+
+    pub(crate) fn insert(&mut self, key: &[u8], key_hash: u64, version: Version, value: &[u8]) -> SlotId {
+        let id = self.free_ids.pop().unwrap_or_else(|| {
+            self.positions.push(VACANT_POSITION);
+            (self.positions.len() - 1) as SlotId
+        });
+        let position = self.last_position();
+        self.positions[id as usize] = position as u32;
+        if position / SLOTS_PER_PAGE == self.pages.len() {
+            self.pages.push(Vec::with_capacity(SLOTS_PER_PAGE));
+        }
+        let record = self.log.append(id, &[key, value]);
+        // The length fits, because every input path rejects longer keys.
+        let key_length = key.len() as u16;
+        let slot = Slot { id, record, key_hash, version, key_length, ..Slot::vacant() };
+        self.pages[position / SLOTS_PER_PAGE].push(slot);
+        id
+    }
+
+    /// Replaces the value of a slot, whose key must be `key`.
+    pub(crate) fn set_value(&mut self, id: SlotId, key: &[u8], value: &[u8]) {
+        let record = self[id].record;
+        if record.len() == key.len() + value.len() {
+            self.log.get_mut(record)[key.len()..].copy_from_slice(value);
+        } else {
+            self.remove_record(record);
+            self[id].record = self.log.append(id, &[key, value]);
+        }
+    }
+
+    /// Removes a value, and moves the last slot into the gap.
     pub(crate) fn remove(&mut self, id: SlotId) {
-        let free = self.free_head;
-        let slot = &mut self[id];
-        slot.data = Box::default();
-        slot.key_length = 0;
-        // Reset the version, so that holders of a stale ID can detect the removal.
-        slot.version = Version::NONE;
-        slot.next = free;
-        self.free_head = id;
+        self.remove_record(self[id].record);
+        let last_page = self.last_position() / SLOTS_PER_PAGE;
+        self.pages.truncate(last_page + 1);
+        if let Some(last) = self.pages[last_page].pop().filter(|last| last.id != id) {
+            self.positions[last.id as usize] = self.positions[id as usize];
+            self[id] = last;
+        }
+        self.positions[id as usize] = VACANT_POSITION;
+        self.free_ids.push(id);
     }
 
-    /// Iterates over all slots, including free ones.
+    fn remove_record(&mut self, record: Record) {
+        self.discarded_bytes += record.len() as u64;
+        self.log.remove(record, |id, moved| {
+            let (page, index) = split_position(self.positions[id as usize]);
+            self.pages[page][index].record = moved;
+        });
+    }
+
+    fn last_position(&self) -> usize {
+        self.positions.len() - self.free_ids.len()
+    }
+
+    /// Iterates over the slots that hold a value.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Slot> {
-        self.pages.iter().flatten()
+        self.pages.iter().flatten().skip(1)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
-        self.pages.iter_mut().flatten()
+        self.pages.iter_mut().flatten().skip(1)
     }
 }
 
@@ -130,12 +153,18 @@ impl std::ops::Index<SlotId> for SlotArena {
     type Output = Slot;
 
     fn index(&self, id: SlotId) -> &Slot {
-        &self.pages[id as usize / SLOTS_PER_PAGE][id as usize % SLOTS_PER_PAGE]
+        let (page, index) = split_position(self.positions[id as usize]);
+        &self.pages[page][index]
     }
 }
 
 impl std::ops::IndexMut<SlotId> for SlotArena {
     fn index_mut(&mut self, id: SlotId) -> &mut Slot {
-        &mut self.pages[id as usize / SLOTS_PER_PAGE][id as usize % SLOTS_PER_PAGE]
+        let (page, index) = split_position(self.positions[id as usize]);
+        &mut self.pages[page][index]
     }
+}
+
+fn split_position(position: u32) -> (usize, usize) {
+    (position as usize / SLOTS_PER_PAGE, position as usize % SLOTS_PER_PAGE)
 }

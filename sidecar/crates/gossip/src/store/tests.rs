@@ -165,3 +165,29 @@ fn finds_updates_and_removes_many_tombstones() {
         (0, 0, None)
     );
 }
+
+/// Uses enough keys for several pages of slots, and enough bytes for many compactions.
+#[test]
+fn values_survive_compaction() {
+    let mut rng = fastrand::Rng::with_seed(1);
+    let noise: Vec<u8> = (0..2 * crate::MAX_VALUE_LEN).map(|_| rng.u8(..)).collect();
+    let mut store = Store::new(&DIGEST_KEY);
+    let mut model = BTreeMap::new();
+    for removal_percent in [0, 95, 10, 50, 100, 20] {
+        for _ in 0..25_000 {
+            let key = rng.u32(..12_000).to_string().into_bytes();
+            if rng.u32(..100) >= removal_percent {
+                let max_length = if rng.u32(..500) == 0 { crate::MAX_VALUE_LEN } else { 1 << rng.u32(..12) };
+                let value = &noise[rng.usize(..crate::MAX_VALUE_LEN)..][..rng.usize(..=max_length)];
+                store.set(&key, version(2, false), value);
+                model.insert(key, value);
+            } else if model.remove(&key).is_some() {
+                let id = store.find(&key).unwrap();
+                store.remove(id);
+                assert_eq!((store.entry(id).key, store.entry(id).version), (&b""[..], Version::NONE));
+            }
+        }
+        let stored = store.values_after(None).map(|id| (store.entry(id).key, store.entry(id).value));
+        assert!(stored.eq(model.iter().map(|(key, value)| (key.as_slice(), *value))));
+    }
+}

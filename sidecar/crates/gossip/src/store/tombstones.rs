@@ -209,6 +209,8 @@ impl TombstoneBlock {
         let start = self.key_offset(index);
         let header = self.headers.remove(index);
         self.keys.drain(start..start + header.key_length());
+        self.keys.shrink_to_fit();
+        self.headers.shrink_to_fit();
         header
     }
 
