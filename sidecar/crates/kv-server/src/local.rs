@@ -110,8 +110,8 @@ impl LocalStore {
     pub(super) async fn replace_node(&self, settings: NodeSettings, directory: Option<&SnapshotDir>) {
         let now = self.now();
         let replacement = if self.settings.borrow().group == settings.group {
-            let copy = restore::copy_node(&self.node(), settings.clone(), now);
-            copy.map(|mut node| {
+            let moved = self.node().move_to_new_node(settings.clone(), now, release_free_memory);
+            moved.map(|mut node| {
                 node.resume_after_restart(self.persisted_clock.upper_bound_millis());
                 node
             })
@@ -139,7 +139,7 @@ impl LocalStore {
                 self.settings.replace(settings);
             }
             Err(error) => {
-                tracing::error!(%error, "failed to reconfigure the key-value store; it stays unchanged until the next restart")
+                tracing::error!(%error, "failed to reconfigure the key-value store; restart the sidecar")
             }
         }
         self.on_node_changed();

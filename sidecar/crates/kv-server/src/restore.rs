@@ -53,13 +53,6 @@ pub(super) fn restore(directory: &SnapshotDir, settings: &NodeSettings, now: Now
     node.unwrap_or_else(|| Node::new(settings.clone(), now))
 }
 
-/// Copies a node's data into a new node with different settings.
-pub(super) fn copy_node(node: &Node, settings: NodeSettings, now: Now) -> Result<Node, SnapshotError> {
-    let mut bytes = Vec::new();
-    write_full_snapshot(node, now, &mut bytes)?;
-    Node::restore(settings, now, bytes.as_slice())
-}
-
 /// Merges the data of `other` into `node`. Both must have the same settings.
 pub(super) fn merge_node(node: &mut Node, other: &Node, now: Now) -> Result<(), SnapshotError> {
     let mut bytes = Vec::new();
@@ -91,6 +84,8 @@ pub(super) async fn switch_group(
         if let Err(error) = save() {
             tracing::error!(%error, "failed to save the previous group's data; keeping its last snapshot");
         }
+        // The data of both groups may not fit into memory together.
+        drop(previous);
         restore(directory, &settings, now)
     })
     .await

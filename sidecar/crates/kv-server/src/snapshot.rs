@@ -23,8 +23,8 @@ use super::{
     restore::{SNAPSHOT_FILE_MODE, SnapshotInput, open_snapshot, run_blocking},
 };
 
-/// Capacity of the channel to or from the I/O thread, in snapshot blocks of up to 64 KiB.
-const MAX_QUEUED_BLOCKS: usize = 16;
+/// Capacity of the channel to or from the I/O thread, in snapshot blocks of up to 64 KiB or one large value.
+const MAX_QUEUED_BLOCKS: usize = 2;
 
 /// Merges all of the group's data in `directory` into the running store. Files are read on a blocking thread.
 pub(super) async fn merge_directory_into_store(

@@ -27,7 +27,7 @@ mod watermark;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    io::Read,
+    io::{self, Read},
     net::SocketAddr,
     sync::Arc,
     time::Duration,
@@ -62,7 +62,7 @@ use crate::simulation::Invariant;
 use crate::{
     clock::{HybridClock, Now, Timestamp},
     snapshot::{
-        BlockBuilder, JournalEntry, JournalWriter, SkippedEntries, SnapshotBlock, SnapshotEntry,
+        BlockBuilder, ChunkReader, JournalEntry, JournalWriter, SkippedEntries, SnapshotBlock, SnapshotEntry,
         SnapshotError, SnapshotOutdated, SnapshotReader, SnapshotWriter,
     },
     store::{
@@ -99,6 +99,9 @@ const MAX_EXPIRATIONS_PER_TICK: usize = 1000;
 
 /// Number of peers that a leaving node hands its unreplicated writes to.
 const HANDOFF_PEER_COUNT: usize = 3;
+
+/// Bytes that [`Node::move_to_new_node`] copies before it removes the originals.
+const MOVE_BATCH_BYTES: usize = 512 * 1024;
 
 pub struct Node {
     settings: NodeSettings,
@@ -1894,6 +1897,41 @@ impl Node {
         if was_standalone.is_none() && all_unacknowledged {
             node.store.set_all_keys_local_only(true);
         }
+        Ok(node)
+    }
+
+    /// Moves all entries into a node of the same group with other settings. Two copies may not fit into
+    /// memory, so entries are removed as they are copied, and `on_freed` is called after each batch.
+    pub fn move_to_new_node(
+        &mut self,
+        settings: NodeSettings,
+        now: Now,
+        on_freed: impl Fn(),
+    ) -> Result<Self, SnapshotError> {
+        let mut snapshot = self.begin_snapshot(now);
+        let input = ChunkReader::new(|| {
+            let mut chunk = Vec::new();
+            let mut cursor = snapshot.next_key_hash;
+            while snapshot.next_key_hash.is_some() && chunk.len() < MOVE_BATCH_BYTES {
+                self.write_snapshot(&mut snapshot, &mut chunk).map_err(io::Error::other)?;
+            }
+            let is_copied = |hash: &u64| snapshot.next_key_hash.is_none_or(|next| *hash < next);
+            while let Some(first) = cursor.filter(is_copied) {
+                let (mut ids, next) = self.store.scan_from(first, self.newest_collectable_window());
+                ids.retain(|id| is_copied(&self.store.key_hash(*id)));
+                for id in ids {
+                    self.expiry.clear(id);
+                    self.store.remove(id);
+                }
+                cursor = next;
+            }
+            on_freed();
+            Ok(chunk)
+        });
+        // Lift the size limit during the move, because rejecting the data halfway would lose it.
+        let max_size = settings.max_size;
+        let mut node = Self::restore(NodeSettings { max_size: usize::MAX / 2, ..settings }, now, input)?;
+        node.set_max_size(max_size);
         Ok(node)
     }
 

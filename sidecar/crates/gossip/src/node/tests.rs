@@ -332,3 +332,21 @@ fn corrupt_peer_does_not_affect_others() {
         assert!(rejected > 0);
     }
 }
+
+#[test]
+fn move_to_new_node_keeps_entries_beyond_new_size_limit() {
+    let (mut old, now) = single_node(64 << 20);
+    let keys = || (0..5000_u32).map(u32::to_be_bytes);
+    for key in keys() {
+        old.put_with_ttl(now, &key, &key.repeat(200), WriteCondition::Always, Some(SECOND)).unwrap();
+    }
+    keys().take(100).for_each(|key| _ = old.delete(now, &key, WriteCondition::Always).unwrap());
+    let settings = NodeSettings { digest_key: [2; 16], max_size: 1000, ..old.settings.clone() };
+    let mut new = old.move_to_new_node(settings, now, || ()).unwrap();
+    assert_eq!((old.value_bytes(), old.status(now).tombstones, new.status(now).tombstones), (0, 0, 100));
+    for key in keys().skip(100) {
+        assert_eq!(new.get(&key).unwrap().bytes, key.repeat(200));
+        assert_eq!(new.remaining_ttl(now, &key), Some(SECOND));
+    }
+    assert!(matches!(new.put(now, b"a", b"", WriteCondition::Always), Err(WriteError::Full { .. })));
+}

@@ -5,13 +5,14 @@
 //! entry count. For forward compatibility, readers skip unknown block kinds and any bytes after the known
 //! fields of a block.
 
+mod chunks;
 mod journal;
 mod read;
 mod write;
 
 use siphasher::sip::SipHasher24;
 
-pub(crate) use self::{journal::JournalEntry, read::SnapshotEntry, write::BlockBuilder};
+pub(crate) use self::{chunks::ChunkReader, journal::JournalEntry, read::SnapshotEntry, write::BlockBuilder};
 pub use self::{
     journal::JournalWriter,
     read::{SkippedEntries, SnapshotBlock, SnapshotError, SnapshotReader},

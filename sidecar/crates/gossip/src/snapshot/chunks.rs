@@ -1,0 +1,24 @@
+//! Reads a snapshot while it is being written.
+
+use std::io::{self, Cursor, Read};
+
+/// Reads the chunks that a function produces on demand. An empty chunk ends the input.
+pub(crate) struct ChunkReader<F> {
+    chunk: Cursor<Vec<u8>>,
+    next_chunk: F,
+}
+
+impl<F> ChunkReader<F> {
+    pub(crate) fn new(next_chunk: F) -> Self {
+        Self { chunk: Cursor::default(), next_chunk }
+    }
+}
+
+impl<F: FnMut() -> io::Result<Vec<u8>>> Read for ChunkReader<F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.position() == self.chunk.get_ref().len() as u64 {
+            self.chunk = Cursor::new((self.next_chunk)()?);
+        }
+        self.chunk.read(buffer)
+    }
+}
