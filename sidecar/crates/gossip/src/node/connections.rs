@@ -91,6 +91,14 @@ impl PeerConnection {
         self.reader.next_frame().map_err(|_| CloseReason::TooLong)
     }
 
+    pub(super) fn partial_frame_bytes(&self) -> usize {
+        self.reader.buffered_bytes()
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes
+    }
+
     pub(super) fn is_writable(&self) -> bool {
         self.unsent_bytes < MAX_UNSENT_BYTES
     }

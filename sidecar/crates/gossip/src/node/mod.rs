@@ -95,6 +95,9 @@ const MAX_ENTRIES_PER_DIGEST_REPLY: usize = 64;
 /// dead peer whose send buffer is too full for a liveness probe.
 const IDLE_TIMEOUT_MULTIPLIER: u32 = 12;
 
+/// While this much is waiting to be sent to all peers together, no more large values are queued for any.
+const MAX_TOTAL_UNSENT_BYTES: usize = 16 << 20;
+
 const MAX_EXPIRATIONS_PER_TICK: usize = 1000;
 
 /// Number of peers that a leaving node hands its unreplicated writes to.
@@ -625,16 +628,32 @@ impl Node {
         if let Some(peer_connection) = self.connections.get_mut(&connection) {
             peer_connection.set_unsent_byte_count(bytes);
         }
-        while let Some(peer_connection) = self.connections.get_mut(&connection)
-            && let Some(frame) = peer_connection.next_deferred_request()
+        while !self.is_congested()
+            && let Some((id, frame)) =
+                self.connections.iter_mut().find_map(|(id, peer)| Some((*id, peer.next_deferred_request()?)))
         {
-            self.handle_frame(now, connection, frame);
+            self.handle_frame(now, id, frame);
         }
+    }
+
+    fn is_congested(&self) -> bool {
+        self.connections.values().map(PeerConnection::unsent_bytes).sum::<usize>() >= MAX_TOTAL_UNSENT_BYTES
+    }
+
+    /// Returns how much of an incomplete frame has been received on a connection. The driver can bound the
+    /// total by reading large frames from only a few peers at a time.
+    pub fn partial_frame_bytes(&self, connection: ConnectionId) -> usize {
+        self.connections.get(&connection).map_or(0, PeerConnection::partial_frame_bytes)
     }
 
     fn handle_frame(&mut self, now: Now, id: ConnectionId, bytes: Vec<u8>) {
         let Ok((clock, frame)) = Frame::decode(&bytes) else {
             return self.close(now, id, CloseReason::Malformed);
+        };
+        let lacks_room_for_values = match &frame {
+            Some(Frame::CompareDigests { .. }) => self.is_congested(),
+            Some(Frame::Fetch { key_hashes, .. }) => !key_hashes.is_empty() && self.is_congested(),
+            _ => false,
         };
         let Some(connection) = self.connections.get_mut(&id) else { return };
         if connection.peer_boot_id.is_none() && !matches!(frame, Some(Frame::Hello(_))) {
@@ -649,7 +668,7 @@ impl Node {
                     | Frame::Upload { .. }
             )
         );
-        if is_request && !connection.is_writable() {
+        if lacks_room_for_values || is_request && !connection.is_writable() {
             if let Err(reason) = connection.defer_request(bytes) {
                 self.close(now, id, reason);
             }
@@ -1038,6 +1057,7 @@ impl Node {
         let mut peers = BTreeSet::new();
         targets.retain(|(_, peer)| peers.insert(*peer));
         let mut batches: BTreeMap<ConnectionId, (EntryBatch, Vec<(EntryId, Timestamp)>)> = BTreeMap::new();
+        let is_congested = self.is_congested();
         for _ in 0..self.push_queue.len() {
             let Some(mut write) = self.push_queue.pop() else { break };
             if self.store.entry(write.id).version != write.version {
@@ -1046,6 +1066,10 @@ impl Node {
                 continue;
             }
             let item = self.wire_entry(now, write.id);
+            if is_congested && item.value.is_some_and(|value| value.len() > MAX_RETRANSMIT_VALUE_LEN) {
+                // Anti-entropy replicates the value later.
+                continue;
+            }
             let missing = targets.iter().filter(|(_, peer)| !write.sent_to.contains(peer));
             let recipients: Vec<(ConnectionId, u64)> = missing.take(write.fanout).copied().collect();
             let mut full = false;

@@ -350,3 +350,24 @@ fn move_to_new_node_keeps_entries_beyond_new_size_limit() {
     }
     assert!(matches!(new.put(now, b"a", b"", WriteCondition::Always), Err(WriteError::Full { .. })));
 }
+
+#[test]
+fn slow_peers_take_turns_to_fetch_large_values() {
+    let (mut node, now) = single_node(64 << 20);
+    node.put(now, b"large", &vec![0; MAX_VALUE_LEN], WriteCondition::Always).unwrap();
+    let request = encode::build_fetch_frame(node.clock(now), 1, &[node.store.digester().hash(b"large")]);
+    for id in (10..60).map(ConnectionId) {
+        node.on_connected(now, id, None);
+        node.connections.get_mut(&id).unwrap().peer_boot_id = Some(id.0);
+        node.on_received(now, id, &request);
+    }
+    for expected_count in [16, 16, 16, 2, 0] {
+        let served = std::iter::from_fn(|| node.poll_output()).filter_map(|output| match output {
+            NodeOutput::Send { connection, bytes } if bytes.len() > MAX_VALUE_LEN => Some(connection),
+            _ => None,
+        });
+        let served: Vec<_> = served.collect();
+        assert_eq!(served.len(), expected_count);
+        served.into_iter().for_each(|id| node.set_unsent_bytes(now, id, 0));
+    }
+}

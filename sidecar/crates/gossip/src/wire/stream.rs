@@ -23,6 +23,10 @@ impl FrameReader {
         self.buffer.extend_from_slice(bytes);
     }
 
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.buffer.len() - self.consumed
+    }
+
     /// Returns the next complete frame, without its length prefix.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Vec<u8>>, FrameTooLarge> {
         let rest = &self.buffer[self.consumed..];
@@ -34,9 +38,9 @@ impl FrameReader {
         let Some(frame) = rest.get(..length) else { return Ok(None) };
         let frame = frame.to_vec();
         self.consumed += LENGTH_PREFIX_BYTES + length;
-        if self.consumed == self.buffer.len() {
-            // Free the buffer, so that an idle connection holds no memory.
-            self.buffer = Vec::new();
+        if self.buffered_bytes() < self.consumed {
+            // Shrink the buffer, so that an idle or paused connection does not keep the memory of past frames.
+            self.buffer = self.buffer[self.consumed..].to_vec();
             self.consumed = 0;
         }
         Ok(Some(frame))

@@ -23,6 +23,9 @@ use super::PeerManager;
 
 const READ_BUFFER_SIZE: usize = 8 * 1024;
 
+/// Reading more than this of one frame takes a permit. A batch of small values stays below it.
+const LARGE_FRAME_BYTES: usize = 72 * 1024;
+
 /// A peer that blocks a write for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -83,8 +86,14 @@ pub(super) async fn serve(peers: &Rc<PeerManager>, id: ConnectionId, link: &Peer
     let (mut input, mut output) = split(io);
     let reading = async {
         let mut buffer = vec![0; READ_BUFFER_SIZE];
+        let mut permit = None;
         while let Ok(count @ 1..) = input.read(&mut buffer).await {
             peers.on_received(id, &buffer[..count]);
+            if peers.local_store.node().partial_frame_bytes(id) < LARGE_FRAME_BYTES {
+                permit = None;
+            } else if permit.is_none() {
+                permit = peers.large_frame_permits.acquire().await.ok();
+            }
         }
     };
     let writing = async {

@@ -42,6 +42,9 @@ use super::{local::LocalStore, log_limiter::LogLimiter};
 /// about thirteen.
 const MAX_INBOUND_CONNECTIONS: usize = 256;
 
+/// Maximum number of peers from which a large frame is read at the same time.
+const MAX_CONCURRENT_LARGE_FRAMES: usize = 8;
+
 /// Manages all peer connections.
 pub(super) struct PeerManager {
     local_store: Rc<LocalStore>,
@@ -52,6 +55,7 @@ pub(super) struct PeerManager {
     authorized_connections: Rc<ClientAuthRegistry>,
     last_connection_id: Cell<u64>,
     inbound_permits: Arc<Semaphore>,
+    large_frame_permits: Semaphore,
     log_limiter: LogLimiter,
 }
 
@@ -64,6 +68,7 @@ impl PeerManager {
             authorized_connections: ClientAuthRegistry::new("kv.peers".into(), Duration::ZERO),
             last_connection_id: Cell::new(0),
             inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)),
+            large_frame_permits: Semaphore::new(MAX_CONCURRENT_LARGE_FRAMES),
             log_limiter: LogLimiter::default(),
         })
     }
