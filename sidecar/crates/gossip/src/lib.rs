@@ -33,4 +33,5 @@ pub use snapshot::{
     JournalWriter, SkippedEntries, SnapshotBlock, SnapshotError, SnapshotOutdated, SnapshotReader,
     SnapshotWriter,
 };
+pub use store::PinnedValue;
 pub use version::{ParseVersionError, Version};

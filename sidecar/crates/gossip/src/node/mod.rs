@@ -66,7 +66,7 @@ use crate::{
         SnapshotError, SnapshotOutdated, SnapshotReader, SnapshotWriter,
     },
     store::{
-        ChangeHistory, Digest, EntryId, HashPrefix, Store, SubtreeSummary, TimeWindow,
+        ChangeHistory, Digest, EntryId, HashPrefix, PinnedValue, Store, SubtreeSummary, TimeWindow,
         tombstone_size_with_overhead,
     },
     version::Version,
@@ -215,6 +215,16 @@ impl Node {
 impl Node {
     pub fn get(&self, key: &[u8]) -> Option<VersionedValue<'_>> {
         self.versioned_value(self.store.find_value(key)?)
+    }
+
+    /// Returns a handle through which the current value of `key` stays readable after the key changes.
+    pub fn pin(&self, key: &[u8]) -> Option<PinnedValue> {
+        self.store.pin(key)
+    }
+
+    /// Returns a pinned value, or `None` if it was dropped because too many pinned values were replaced.
+    pub fn read_pinned(&self, pin: &PinnedValue) -> Option<&[u8]> {
+        self.store.read_pinned(pin)
     }
 
     /// Returns the time until the value of `key` expires, or `None` if there is no value with a TTL.
@@ -432,6 +442,7 @@ impl Node {
             self.rounds.schedule_next_round(now.monotonic + self.timings.round_interval.mul_f64(jitter));
             self.maintain_connections(now);
             self.update_readiness(now);
+            self.store.prune_pins();
             if self.rounds.can_begin_round()
                 && let Some(connection) = self.pick_round_connection()
             {

@@ -11,6 +11,7 @@ mod digest;
 mod history;
 mod key_index;
 mod log;
+mod pins;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ mod trie;
 
 use std::collections::BTreeMap;
 
+pub use self::pins::PinnedValue;
 pub(crate) use self::{
     digest::{Digest, Digester},
     history::ChangeHistory,
@@ -28,6 +30,7 @@ pub(crate) use self::{
 };
 use self::{
     key_index::KeyIndex,
+    pins::Pins,
     slots::SlotArena,
     tombstones::{Tombstone, TombstoneWindow},
     trie::DigestTrie,
@@ -69,6 +72,7 @@ const MAX_SCAN_ENTRIES: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct Store {
     slots: SlotArena,
+    pins: Pins,
     key_index: KeyIndex,
     value_trie: DigestTrie,
     tombstones: BTreeMap<TimeWindow, TombstoneWindow>,
@@ -93,6 +97,7 @@ impl Store {
     pub(crate) fn new(digest_key: &[u8; 16]) -> Self {
         Self {
             slots: SlotArena::new(),
+            pins: Pins::default(),
             key_index: KeyIndex::new(),
             value_trie: DigestTrie::new(),
             tombstones: BTreeMap::new(),
@@ -161,6 +166,18 @@ impl Store {
                 StoredEntry { key, version, value: &[] }
             }
         }
+    }
+
+    pub(crate) fn pin(&self, key: &[u8]) -> Option<PinnedValue> {
+        Some(self.pins.pin(self.key_index.find(key, &self.slots)?))
+    }
+
+    pub(crate) fn read_pinned(&self, pin: &PinnedValue) -> Option<&[u8]> {
+        self.pins.slot(pin).map(|id| self.slots.value(id)).or_else(|| self.pins.replaced_value(pin))
+    }
+
+    pub(crate) fn prune_pins(&mut self) {
+        self.pins.prune();
     }
 
     fn tombstone(&self, key_hash: u64, timestamp: Timestamp) -> Option<Tombstone<'_>> {
@@ -250,7 +267,10 @@ impl Store {
         match current {
             Some(EntryId::Value(id)) if !version.is_tombstone() => {
                 self.remove_from_trie(id);
-                self.slots.set_value(id, key, value);
+                if self.slots.value(id) != value {
+                    self.pins.preserve(id, self.slots.value(id));
+                    self.slots.set_value(id, key, value);
+                }
                 let slot = &mut self.slots[id];
                 slot.version = version;
                 (slot.is_unacknowledged, slot.is_local_only) = (false, false);
@@ -280,6 +300,7 @@ impl Store {
             EntryId::Value(id) => {
                 self.remove_from_trie(id);
                 self.key_index.remove(id, &self.slots);
+                self.pins.preserve(id, self.slots.value(id));
                 self.slots.remove(id);
             }
             EntryId::Tombstone { key_hash, timestamp } => {

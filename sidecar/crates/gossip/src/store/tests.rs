@@ -191,3 +191,19 @@ fn values_survive_compaction() {
         assert!(stored.eq(model.iter().map(|(key, value)| (key.as_slice(), *value))));
     }
 }
+
+#[test]
+fn keeps_replaced_values_for_readers_up_to_limit() {
+    let mut store = Store::new(&DIGEST_KEY);
+    let write_and_pin = |store: &mut Store, byte| {
+        store.set(b"key", version(2, false), &vec![byte; 1 << 20]);
+        store.pin(b"key").unwrap()
+    };
+    let oldest = write_and_pin(&mut store, 0);
+    (1..40).for_each(|byte| drop([write_and_pin(&mut store, byte), write_and_pin(&mut store, 99)]));
+    assert_eq!(store.read_pinned(&oldest).unwrap()[0], 0, "finished readers do not count");
+    let pins: Vec<_> = (1..=16).map(|byte| write_and_pin(&mut store, byte)).collect();
+    store.set(b"key", version(3, true), b"");
+    assert!(store.read_pinned(&oldest).is_none());
+    assert!(pins.iter().map(|pin| store.read_pinned(pin).unwrap()[0]).eq(1..=16));
+}

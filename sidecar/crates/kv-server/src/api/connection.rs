@@ -19,14 +19,19 @@ use sidecar_net::{
     buffer::{Buffer, SMALL_BUFFER_SIZE},
 };
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf},
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf},
+    task::yield_now,
     time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    ApiServer, HandlerOutcome, MAX_VALUE_LEN, guard, long_poll,
-    reply::{ConnectionHeader, ResponseWriter},
+    ApiServer, HandlerOutcome, MAX_VALUE_LEN, guard,
+    listing::KeyStream,
+    long_poll,
+    output::Output,
+    reply::{APPLICATION_JSON, ConnectionHeader, ResponseWriter},
 };
+use crate::local::LocalStore;
 
 /// Maximum idle time between requests.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -37,14 +42,8 @@ const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for each read of a partially received request, and for the whole of a large or chunked body.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time that a client has to read all pending responses.
+/// A client that reads nothing of its pending responses for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Batched responses are flushed once they reach this size.
-const MAX_BATCH_BYTES: usize = 64 * 1024;
-
-/// Capacity of the output buffer that a connection retains after a flush.
-const RETAINED_OUTPUT_CAPACITY: usize = 1024;
 
 /// How long to read and discard an unwanted request body before closing. Closing a socket with unread data
 /// sends a TCP reset, which can destroy a response that the client has not read yet.
@@ -68,7 +67,8 @@ struct ClientConnection {
     stream: Stream,
     /// `None` while no input is buffered.
     input: Option<Buffer>,
-    output: Vec<u8>,
+    output: Output,
+    local_store: Rc<LocalStore>,
     timer: DeadlineTimer,
     /// Whether the client connected to a loopback address.
     on_loopback: bool,
@@ -83,7 +83,8 @@ pub(super) async fn serve(api: Rc<ApiServer>, accepted: AcceptedConnection) {
         on_loopback: local_address.is_some_and(|address| address.ip().to_canonical().is_loopback()),
         stream,
         input: None,
-        output: Vec::new(),
+        output: Output::default(),
+        local_store: Rc::clone(&api.local_store),
         timer: DeadlineTimer::new(IDLE_TIMEOUT),
         _permit: permit,
     };
@@ -145,9 +146,8 @@ impl ClientConnection {
     ) -> ConnectionAction {
         loop {
             let action = self.handle_request(api, head).await;
-            let has_more = action == ConnectionAction::KeepAlive
-                && self.input.is_some()
-                && self.output.len() < MAX_BATCH_BYTES;
+            let has_more =
+                action == ConnectionAction::KeepAlive && self.input.is_some() && !self.output.is_full();
             if !has_more {
                 return if action != ConnectionAction::Disconnected && self.flush_output().await.is_err() {
                     ConnectionAction::Disconnected
@@ -204,12 +204,17 @@ impl ClientConnection {
             &mut ResponseWriter { out: output, omit_body, connection, etag_version: None },
         );
         self.consume_input(consumed);
-        if let HandlerOutcome::Deferred(deferred) = outcome {
+        if let HandlerOutcome::Keys(keys) = outcome {
+            match self.send_keys(api, head, connection, keys).await {
+                Ok(ConnectionAction::KeepAlive) => {}
+                other => return other.unwrap_or(ConnectionAction::Disconnected),
+            }
+        } else if let HandlerOutcome::Deferred(deferred) = outcome {
             // Flush earlier responses first, since a deferred one may take a long time.
             if self.flush_output().await.is_err() {
                 return ConnectionAction::Disconnected;
             }
-            let mut output = Vec::new();
+            let mut output = Output::default();
             let response = long_poll::respond(
                 deferred,
                 api,
@@ -221,6 +226,35 @@ impl ClientConnection {
             }
         }
         if keep_alive { ConnectionAction::KeepAlive } else { ConnectionAction::Close }
+    }
+
+    /// Writes a listing. A long one is sent in parts, each of which waits until the previous one is flushed.
+    async fn send_keys(
+        &mut self,
+        api: &ApiServer,
+        head: &RequestHead,
+        connection: ConnectionHeader,
+        mut keys: KeyStream,
+    ) -> io::Result<ConnectionAction> {
+        let part = keys.next_part(api)?;
+        let mut reply = self.response_writer(head.method() == b"HEAD", connection);
+        if keys.is_complete {
+            reply.write_response(StatusCode::OK, APPLICATION_JSON, &part);
+            return Ok(ConnectionAction::KeepAlive);
+        }
+        let is_chunked = head.version == Version::Http11;
+        reply.write_streaming_head(APPLICATION_JSON, is_chunked);
+        if !reply.omit_body {
+            reply.write_body_part(&part, is_chunked);
+            drop(part);
+            while !keys.is_complete {
+                self.flush_output().await?;
+                yield_now().await;
+                self.response_writer(false, connection).write_body_part(&keys.next_part(api)?, is_chunked);
+            }
+            self.response_writer(false, connection).write_body_part(&[], is_chunked);
+        }
+        Ok(if is_chunked { ConnectionAction::KeepAlive } else { ConnectionAction::Close })
     }
 
     fn response_writer(&mut self, omit_body: bool, connection: ConnectionHeader) -> ResponseWriter<'_> {
@@ -278,24 +312,11 @@ impl ClientConnection {
 
     /// Writes all buffered responses to the socket.
     async fn flush_output(&mut self) -> io::Result<()> {
-        if self.output.is_empty() {
-            return Ok(());
+        while !self.output.is_empty() {
+            let send =
+                poll_fn(|context| self.output.poll_send(context, &mut self.stream, &self.local_store.node()));
+            timeout_when_pending(send, WRITE_TIMEOUT).await?;
         }
-        let mut sent = 0;
-        let write_all = poll_fn(|context| {
-            while sent < self.output.len() {
-                match Pin::new(&mut self.stream).poll_write(context, &self.output[sent..]) {
-                    Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                    Poll::Ready(Ok(count)) => sent += count,
-                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                    Poll::Pending => return Poll::Pending,
-                }
-            }
-            Poll::Ready(Ok(()))
-        });
-        timeout_when_pending(write_all, WRITE_TIMEOUT).await?;
-        self.output.clear();
-        self.output.shrink_to(RETAINED_OUTPUT_CAPACITY);
         Ok(())
     }
 
@@ -337,7 +358,7 @@ impl ClientConnection {
             Framing::Chunked => None,
         };
         if head.expects_continue && self.input.is_none() {
-            self.output.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
+            self.output.bytes.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
         }
         if let Some(length) = length.filter(|length| *length <= SMALL_BUFFER_SIZE) {
             while self.input().len() < length {

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::{
     ApiServer, HandlerOutcome,
     deferred::DeferredResponse,
+    output::MAX_BATCH_BYTES,
     reply::{APPLICATION_JSON, ResponseWriter},
     target::{ParameterError, RequestTarget, parse_timeout},
 };
@@ -18,15 +19,62 @@ use super::{
 const DEFAULT_PAGE_SIZE: usize = 1_000;
 const MAX_PAGE_SIZE: usize = 10_000;
 
+/// Maximum size of the entries in a `/changes` response.
+const MAX_CHANGES_BYTES: usize = 60 * 1024;
+
 /// Long-poll timeout if the request does not specify one.
 const DEFAULT_WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-#[derive(Debug, Serialize)]
-struct KeysResponse<'a> {
-    keys: Vec<KeyJson<'a>>,
-    /// The value to pass as `after` to get the next page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<Cow<'a, str>>,
+/// Number of keys that a listing takes from the store at a time.
+const KEYS_PER_LOOKUP: usize = 32;
+
+/// A `/keys` response, which is serialized in parts as the client reads it.
+pub(super) struct KeyStream {
+    prefix: String,
+    after: Option<Vec<u8>>,
+    limit: usize,
+    listed_count: usize,
+    pub(super) is_complete: bool,
+}
+
+impl KeyStream {
+    pub(super) fn next_part(&mut self, api: &ApiServer) -> serde_json::Result<Vec<u8>> {
+        let node = api.local_store.node();
+        let now = api.local_store.now();
+        let mut part = if self.listed_count == 0 { br#"{"keys":["#.to_vec() } else { Vec::new() };
+        loop {
+            let count = KEYS_PER_LOOKUP.min(self.limit - self.listed_count);
+            let page = node.list_keys(self.prefix.as_bytes(), self.after.as_deref(), count);
+            for key in page.keys {
+                if part.len() >= MAX_BATCH_BYTES {
+                    return Ok(part);
+                }
+                if self.listed_count > 0 {
+                    part.push(b',');
+                }
+                let ttl = node.remaining_ttl(now, &key.key);
+                let entry = KeyJson {
+                    key: String::from_utf8_lossy(&key.key),
+                    size: key.size,
+                    version: key.version.to_string(),
+                    ttl: ttl.map(|ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)),
+                };
+                serde_json::to_writer(&mut part, &entry)?;
+                self.listed_count += 1;
+                self.after = Some(key.key);
+            }
+            self.is_complete = page.next_cursor.is_none() || self.listed_count == self.limit;
+            if self.is_complete {
+                part.push(b']');
+                if let Some(next) = page.next_cursor {
+                    part.extend_from_slice(br#","next":"#);
+                    serde_json::to_writer(&mut part, &String::from_utf8_lossy(&next))?;
+                }
+                part.extend_from_slice(b"}\n");
+                return Ok(part);
+            }
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -52,7 +100,7 @@ struct ChangeJson<'a> {
     version: Option<String>,
 }
 
-pub(super) fn handle_keys(api: &ApiServer, target: RequestTarget<'_>, reply: &mut ResponseWriter<'_>) {
+pub(super) fn handle_keys(target: RequestTarget<'_>, reply: &mut ResponseWriter<'_>) -> HandlerOutcome {
     let mut prefix = Cow::default();
     let mut after = None;
     let mut limit = DEFAULT_PAGE_SIZE;
@@ -67,20 +115,18 @@ pub(super) fn handle_keys(api: &ApiServer, target: RequestTarget<'_>, reply: &mu
             Ok(())
         });
         if let Err(error) = parsed {
-            return reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
+            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
+            return HandlerOutcome::Complete;
         }
     }
-    let node = api.local_store.node();
-    let now = api.local_store.now();
-    let page = node.list_keys(prefix.as_bytes(), after.as_ref().map(|after| after.as_bytes()), limit);
-    let keys = page.keys.iter().map(|key| KeyJson {
-        key: String::from_utf8_lossy(&key.key),
-        size: key.size,
-        version: key.version.to_string(),
-        ttl: node.remaining_ttl(now, &key.key).map(|ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)),
-    });
-    let next = page.next_cursor.as_deref().map(String::from_utf8_lossy);
-    write_json(&KeysResponse { keys: keys.collect(), next }, reply);
+    let after = after.map(|after| after.into_owned().into_bytes());
+    HandlerOutcome::Keys(KeyStream {
+        prefix: prefix.into_owned(),
+        after,
+        limit,
+        listed_count: 0,
+        is_complete: false,
+    })
 }
 
 /// Handles `/changes`. With an `after` parameter, waits until a key changes after that revision and responds
@@ -129,16 +175,29 @@ pub(super) fn handle_status(api: &ApiServer, reply: &mut ResponseWriter<'_>) {
     write_json(&*api.local_store.stats.status(), reply);
 }
 
+/// Writes as many changes as fit into [`MAX_CHANGES_BYTES`]. The client's next request returns the rest.
 pub(super) fn write_changes(node: &Node, since: u64, prefix: &str, reply: &mut ResponseWriter<'_>) {
-    let changes = match node.changes(since, prefix.as_bytes(), DEFAULT_PAGE_SIZE) {
-        Ok(changes) => changes,
-        Err(error) => return reply.write_text(StatusCode::GONE, error),
-    };
-    let entries = changes.changes.iter().map(|change| ChangeJson {
-        key: String::from_utf8_lossy(&change.key),
-        version: change.version.map(|version| version.to_string()),
-    });
-    write_json(&ChangesResponse { revision: changes.revision, changes: entries.collect() }, reply);
+    let mut limit = DEFAULT_PAGE_SIZE;
+    loop {
+        let changes = match node.changes(since, prefix.as_bytes(), limit) {
+            Ok(changes) => changes,
+            Err(error) => return reply.write_text(StatusCode::GONE, error),
+        };
+        let entries = changes.changes.iter().map(|change| ChangeJson {
+            key: String::from_utf8_lossy(&change.key),
+            version: change.version.map(|version| version.to_string()),
+        });
+        let mut size = 0;
+        let entries = entries.take_while(|entry| {
+            size += serde_json::to_vec(entry).map_or(0, |json| json.len());
+            size <= MAX_CHANGES_BYTES
+        });
+        let entries: Vec<_> = entries.collect();
+        if entries.len() == changes.changes.len() {
+            return write_json(&ChangesResponse { revision: changes.revision, changes: entries }, reply);
+        }
+        limit = entries.len();
+    }
 }
 
 pub(super) fn write_json(value: &impl Serialize, reply: &mut ResponseWriter<'_>) {

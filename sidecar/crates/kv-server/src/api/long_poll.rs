@@ -44,7 +44,8 @@ pub(super) async fn respond(deferred: DeferredResponse, api: &Rc<ApiServer>, mut
                     .then_some(())
             });
             if wait_with_deadline(api, deadline, updated).await || known_version.is_none() {
-                return write_value(local.node().get(key.as_bytes()), &mut reply);
+                let node = local.node();
+                return write_value(&node, &key, node.get(key.as_bytes()), &mut reply);
             }
             reply.etag_version = known_version;
             reply.write_empty(StatusCode::NOT_MODIFIED);

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, time::Duration};
 
-use gossip::{VersionedValue, WriteCondition, WriteError};
+use gossip::{Node, VersionedValue, WriteCondition, WriteError};
 use http::StatusCode;
 use sidecar_http_types::message::RequestHead;
 use tokio::time::Instant;
@@ -78,12 +78,11 @@ pub(super) fn handle_get(
     }
     reply.write_head(StatusCode::OK, OCTET_STREAM, length);
     if !reply.omit_body {
-        reply.out.reserve(length);
         for (key, value) in entries {
-            reply.out.extend_from_slice(key.as_bytes());
-            reply.out.push(b'=');
-            reply.out.extend_from_slice(value.bytes);
-            reply.out.push(b'\n');
+            reply.out.bytes.extend_from_slice(key.as_bytes());
+            reply.out.bytes.push(b'=');
+            reply.out.push_value(&node, key, value.bytes);
+            reply.out.bytes.push(b'\n');
         }
     }
 }
@@ -137,7 +136,7 @@ pub(super) fn handle_value(
                 deadline,
             });
         }
-        (Precondition::Passed, _) => write_value(value, reply),
+        (Precondition::Passed, _) => write_value(&node, &key, value, reply),
         (Precondition::NotModified, Some(timeout)) => {
             let deadline = Instant::now() + timeout;
             return HandlerOutcome::Deferred(DeferredResponse::Value {
@@ -288,11 +287,19 @@ fn write_store_error(api: &ApiServer, error: &WriteError, reply: &mut ResponseWr
     reply.write_text(status, error);
 }
 
-pub(super) fn write_value(value: Option<VersionedValue<'_>>, reply: &mut ResponseWriter<'_>) {
+pub(super) fn write_value(
+    node: &Node,
+    key: &str,
+    value: Option<VersionedValue<'_>>,
+    reply: &mut ResponseWriter<'_>,
+) {
     match value {
         Some(value) => {
             reply.etag_version = Some(value.version);
-            reply.write_response(StatusCode::OK, OCTET_STREAM, value.bytes);
+            reply.write_head(StatusCode::OK, OCTET_STREAM, value.bytes.len());
+            if !reply.omit_body {
+                reply.out.push_value(node, key, value.bytes);
+            }
         }
         None => reply.write_text(StatusCode::NOT_FOUND, "key not found; create it with PUT"),
     }

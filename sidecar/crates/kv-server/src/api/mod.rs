@@ -10,6 +10,7 @@ mod guard;
 mod listing;
 mod long_poll;
 mod map;
+mod output;
 mod reply;
 mod target;
 
@@ -35,7 +36,8 @@ use tokio::{
 
 pub use self::backends::ListenerBackends;
 use self::{
-    backends::BackendsCache, deferred::DeferredResponse, reply::ResponseWriter, target::RequestTarget,
+    backends::BackendsCache, deferred::DeferredResponse, listing::KeyStream, reply::ResponseWriter,
+    target::RequestTarget,
 };
 use super::{local::LocalStore, metrics::Operation};
 
@@ -66,6 +68,8 @@ enum HandlerOutcome {
     Complete,
     /// The response has to wait for an event.
     Deferred(DeferredResponse),
+    /// The response is a listing that has yet to be written.
+    Keys(KeyStream),
 }
 
 /// Keeps a connection's waker registered for drain notifications until dropped.
@@ -135,7 +139,7 @@ impl ApiServer {
             }
             (b"/keys", b"GET" | b"HEAD") => {
                 stats.record_request(Operation::List);
-                listing::handle_keys(self, target, reply)
+                return listing::handle_keys(target, reply);
             }
             (b"/changes", b"GET" | b"HEAD") => {
                 stats.record_request(Operation::Watch);

@@ -6,13 +6,15 @@ use std::{fmt::Display, io::Write as _};
 use gossip::Version;
 use http::StatusCode;
 
+use super::output::Output;
+
 pub(super) const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
 pub(super) const OCTET_STREAM: &str = "application/octet-stream";
 pub(super) const APPLICATION_JSON: &str = "application/json";
 
 /// Writes one response to an output buffer.
 pub(super) struct ResponseWriter<'a> {
-    pub(super) out: &'a mut Vec<u8>,
+    pub(super) out: &'a mut Output,
     /// Set for HEAD requests.
     pub(super) omit_body: bool,
     pub(super) connection: ConnectionHeader,
@@ -35,10 +37,32 @@ impl ResponseWriter<'_> {
     /// [`omit_body`](Self::omit_body) is set.
     pub(super) fn write_head(&mut self, status: StatusCode, content_type: &str, length: usize) {
         self.write_status_line(status);
-        self.out.extend_from_slice(b"Content-Type: ");
-        self.out.extend_from_slice(content_type.as_bytes());
+        self.out.bytes.extend_from_slice(b"Content-Type: ");
+        self.out.bytes.extend_from_slice(content_type.as_bytes());
         self.write_content_length(length);
         self.finish_head();
+    }
+
+    /// Writes the head of a 200 response of unknown length. Unless it is chunked, closing the connection ends it.
+    pub(super) fn write_streaming_head(&mut self, content_type: &str, is_chunked: bool) {
+        self.write_status_line(StatusCode::OK);
+        self.out.bytes.extend_from_slice(format!("Content-Type: {content_type}\r\n").as_bytes());
+        if is_chunked {
+            self.out.bytes.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
+        } else {
+            self.connection = ConnectionHeader::Close;
+        }
+        self.finish_head();
+    }
+
+    /// Writes part of a body of unknown length. An empty part ends the body.
+    pub(super) fn write_body_part(&mut self, part: &[u8], is_chunked: bool) {
+        if is_chunked {
+            let size = format!("{:x}\r\n", part.len());
+            self.out.bytes.extend([size.as_bytes(), part, b"\r\n"].concat());
+        } else {
+            self.out.bytes.extend_from_slice(part);
+        }
     }
 
     /// Writes a response without a body.
@@ -46,7 +70,7 @@ impl ResponseWriter<'_> {
         self.write_status_line(status);
         // A status that forbids a body must not have a `Content-Length`.
         if !matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
-            self.out.extend_from_slice(b"Content-Length: 0\r\n");
+            self.out.bytes.extend_from_slice(b"Content-Length: 0\r\n");
         }
         self.finish_head();
     }
@@ -55,7 +79,7 @@ impl ResponseWriter<'_> {
     pub(super) fn write_response(&mut self, status: StatusCode, content_type: &str, body: &[u8]) {
         self.write_head(status, content_type, body.len());
         if !self.omit_body {
-            self.out.extend_from_slice(body);
+            self.out.bytes.extend_from_slice(body);
         }
     }
 
@@ -68,11 +92,13 @@ impl ResponseWriter<'_> {
     pub(super) fn write_method_not_allowed(&mut self, methods: &str) {
         let body = format!("method not allowed; use {methods}\n");
         self.write_status_line(StatusCode::METHOD_NOT_ALLOWED);
-        self.out.extend_from_slice(format!("Allow: {methods}\r\nContent-Type: {TEXT_PLAIN}").as_bytes());
+        self.out
+            .bytes
+            .extend_from_slice(format!("Allow: {methods}\r\nContent-Type: {TEXT_PLAIN}").as_bytes());
         self.write_content_length(body.len());
         self.finish_head();
         if !self.omit_body {
-            self.out.extend_from_slice(body.as_bytes());
+            self.out.bytes.extend_from_slice(body.as_bytes());
         }
     }
 
@@ -82,25 +108,25 @@ impl ResponseWriter<'_> {
             StatusCode::CREATED => b"HTTP/1.1 201 Created\r\n",
             StatusCode::NO_CONTENT => b"HTTP/1.1 204 No Content\r\n",
             _ => {
-                self.out.extend_from_slice(format!("HTTP/1.1 {status}\r\n").as_bytes());
+                self.out.bytes.extend_from_slice(format!("HTTP/1.1 {status}\r\n").as_bytes());
                 return;
             }
         };
-        self.out.extend_from_slice(line);
+        self.out.bytes.extend_from_slice(line);
     }
 
     fn write_content_length(&mut self, length: usize) {
-        self.out.extend_from_slice(b"\r\nContent-Length: ");
-        self.out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
-        self.out.extend_from_slice(b"\r\n");
+        self.out.bytes.extend_from_slice(b"\r\nContent-Length: ");
+        self.out.bytes.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
+        self.out.bytes.extend_from_slice(b"\r\n");
     }
 
     fn finish_head(&mut self) {
         if let Some(version) = self.etag_version {
             // Writing to a Vec cannot fail.
-            let _ = write!(self.out, "ETag: \"{version}\"\r\n");
+            let _ = write!(self.out.bytes, "ETag: \"{version}\"\r\n");
         }
-        self.out.extend_from_slice(match self.connection {
+        self.out.bytes.extend_from_slice(match self.connection {
             ConnectionHeader::Omitted => b"\r\n",
             ConnectionHeader::KeepAlive => b"Connection: keep-alive\r\n\r\n",
             ConnectionHeader::Close => b"Connection: close\r\n\r\n",
@@ -117,9 +143,9 @@ mod tests {
         omit_body: bool,
         write: impl Fn(&mut ResponseWriter<'_>),
     ) -> String {
-        let mut out = Vec::new();
+        let mut out = Output::default();
         write(&mut ResponseWriter { out: &mut out, omit_body, connection, etag_version: None });
-        String::from_utf8(out).unwrap()
+        String::from_utf8(out.bytes).unwrap()
     }
 
     #[test]
