@@ -21,7 +21,7 @@ use sidecar_net::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf},
     task::yield_now,
-    time::{Instant, timeout, timeout_at},
+    time::{error::Elapsed, timeout},
 };
 
 use super::{
@@ -39,7 +39,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Idle timeout while draining. It leaves time for a request that is already in transit.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Timeout for each read of a partially received request, and for the whole of a large or chunked body.
+/// Timeout for each read of a partially received request.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client that reads nothing of its pending responses for this long is disconnected.
@@ -72,7 +72,9 @@ struct ClientConnection {
     timer: DeadlineTimer,
     /// Whether the client connected to a loopback address.
     on_loopback: bool,
-    _permit: ConnectionPermit,
+    permit: ConnectionPermit,
+    /// Whether no request has been admitted yet.
+    is_new: bool,
 }
 
 /// Serves a connection until it closes.
@@ -86,7 +88,8 @@ pub(super) async fn serve(api: Rc<ApiServer>, accepted: AcceptedConnection) {
         output: Output::default(),
         local_store: Rc::clone(&api.local_store),
         timer: DeadlineTimer::new(IDLE_TIMEOUT),
-        _permit: permit,
+        permit,
+        is_new: true,
     };
     // Draining wakes every connection, but only idle ones need to react.
     let _registration = poll_fn(|context| Poll::Ready(api.register_drain_waker(context.waker()))).await;
@@ -186,6 +189,9 @@ impl ClientConnection {
             self.response_writer(false, ConnectionHeader::Close).write_text(StatusCode::FORBIDDEN, error);
             return ConnectionAction::DiscardInputAndClose;
         }
+        if std::mem::take(&mut self.is_new) && self.permit.check_overload() || api.check_overload() {
+            return self.reject_overloaded();
+        }
         let request_body = match self.read_body(api, head).await {
             Ok(request_body) => request_body,
             Err(action) => return action,
@@ -204,6 +210,8 @@ impl ClientConnection {
             &mut ResponseWriter { out: output, omit_body, connection, etag_version: None },
         );
         self.consume_input(consumed);
+        // The body no longer counts against the upload budget, so do not keep it while the response waits.
+        drop(request_body);
         if let HandlerOutcome::Keys(keys) = outcome {
             match self.send_keys(api, head, connection, keys).await {
                 Ok(ConnectionAction::KeepAlive) => {}
@@ -221,9 +229,14 @@ impl ClientConnection {
                 ResponseWriter { out: &mut output, omit_body, connection, etag_version: None },
             );
             tokio::select! {
-                () = response => self.output = output,
+                () = response => {}
                 () = self.wait_for_disconnect() => return ConnectionAction::Disconnected,
             }
+            // One write can wake thousands of watches that were admitted while they needed no memory.
+            if head.method() == b"GET" && api.check_overload() {
+                return self.reject_overloaded();
+            }
+            self.output = output;
         }
         if keep_alive { ConnectionAction::KeepAlive } else { ConnectionAction::Close }
     }
@@ -337,6 +350,7 @@ impl ClientConnection {
     /// Shuts down the write side and, if `linger` is set, discards input so that the last response is not
     /// lost.
     async fn close(&mut self, linger: bool) {
+        self.input = None;
         if timeout(LINGER_TIMEOUT, self.stream.shutdown()).await.is_err() || !linger {
             return;
         }
@@ -369,50 +383,40 @@ impl ClientConnection {
             return Ok(RequestBody::Buffered(length));
         }
         self.flush_output().await.map_err(|_| ConnectionAction::Disconnected)?;
-        let deadline = Instant::now() + READ_TIMEOUT;
-        let collected = timeout_at(deadline, async {
-            // Limit concurrent uploads to bound memory use.
-            let _permit = api.upload_permits().acquire().await.map_err(|_| ConnectionAction::Disconnected)?;
-            match length {
-                Some(length) => {
-                    self.read_fixed_body(length).await.map_err(|_| ConnectionAction::Disconnected)
-                }
-                None => self.read_chunked_body().await,
-            }
-        });
-        match collected.await {
-            Ok(collected) => collected.map(RequestBody::Owned),
-            Err(_) => {
-                let text = "request body not received within 30 s; send it without pausing";
-                self.response_writer(false, ConnectionHeader::Close)
-                    .write_text(StatusCode::REQUEST_TIMEOUT, text);
-                Err(ConnectionAction::DiscardInputAndClose)
-            }
-        }
+        let body = match length {
+            Some(length) => self.read_fixed_body(api, length).await,
+            None => self.read_chunked_body(api).await,
+        };
+        body.map(RequestBody::Owned)
     }
 
     /// Reads a body of known length directly into its final allocation.
-    async fn read_fixed_body(&mut self, length: usize) -> io::Result<Vec<u8>> {
+    async fn read_fixed_body(&mut self, api: &ApiServer, length: usize) -> Result<Vec<u8>, ConnectionAction> {
+        let _reservation = api.reserve_upload(length).await;
         let mut body = Vec::with_capacity(length);
         let buffered = self.input().len().min(length);
         body.extend_from_slice(&self.input()[..buffered]);
         self.consume_input(buffered);
         while body.len() < length {
             let remaining = (length - body.len()) as u64;
-            if (&mut self.stream).take(remaining).read_buf(&mut body).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
+            let read = timeout(READ_TIMEOUT, (&mut self.stream).take(remaining).read_buf(&mut body)).await;
+            self.check_body_read(read)?;
         }
         Ok(body)
     }
 
-    async fn read_chunked_body(&mut self) -> Result<Vec<u8>, ConnectionAction> {
+    async fn read_chunked_body(&mut self, api: &ApiServer) -> Result<Vec<u8>, ConnectionAction> {
         let mut chunks = ChunkParser::default();
         let mut body = Vec::new();
+        let mut reservation = None;
         loop {
             while !self.input().is_empty() {
                 let (consumed, is_last) = match chunks.parse_segment(self.input()) {
                     Ok(ChunkSegment::Data(count)) => {
+                        if reservation.is_none() && body.len() + count > SMALL_BUFFER_SIZE {
+                            reservation = api.reserve_upload(MAX_VALUE_LEN).await;
+                            body.reserve_exact(MAX_VALUE_LEN - body.len());
+                        }
                         body.extend_from_slice(&self.input()[..count]);
                         (count, false)
                     }
@@ -434,10 +438,30 @@ impl ClientConnection {
                     return Ok(body);
                 }
             }
-            if !self.read_more(SMALL_BUFFER_SIZE).await {
-                return Err(ConnectionAction::Disconnected);
+            let read =
+                timeout(READ_TIMEOUT, poll_fn(|context| self.poll_fill(context, SMALL_BUFFER_SIZE))).await;
+            self.check_body_read(read)?;
+        }
+    }
+
+    fn check_body_read(&mut self, read: Result<io::Result<usize>, Elapsed>) -> Result<(), ConnectionAction> {
+        match read {
+            Ok(Ok(1..)) => Ok(()),
+            Ok(_) => Err(ConnectionAction::Disconnected),
+            Err(_) => {
+                let text = "request body stalled for 30 s; send it without pausing";
+                self.response_writer(false, ConnectionHeader::Close)
+                    .write_text(StatusCode::REQUEST_TIMEOUT, text);
+                Err(ConnectionAction::DiscardInputAndClose)
             }
         }
+    }
+
+    fn reject_overloaded(&mut self) -> ConnectionAction {
+        let text = "the sidecar is short of memory; retry later, or raise its memory limit";
+        self.response_writer(false, ConnectionHeader::Close)
+            .write_text(StatusCode::SERVICE_UNAVAILABLE, text);
+        ConnectionAction::DiscardInputAndClose
     }
 
     fn reject_too_large(&mut self) -> ConnectionAction {

@@ -27,10 +27,13 @@ use std::{
 use gossip::MAX_VALUE_LEN;
 use http::StatusCode;
 use sidecar_http_types::message::RequestHead;
-use sidecar_net::{ListenerPhase, WorkerQueue};
+use sidecar_net::{
+    ListenerPhase, WorkerQueue,
+    memory::{self, GUARANTEED_CONCURRENCY, MemoryLevel},
+};
 use slab::Slab;
 use tokio::{
-    sync::{Notify, Semaphore},
+    sync::{Notify, Semaphore, SemaphorePermit},
     task::JoinSet,
 };
 
@@ -41,8 +44,11 @@ use self::{
 };
 use super::{local::LocalStore, metrics::Operation};
 
-/// Maximum number of concurrent uploads of bodies that do not fit a connection's buffer.
-const MAX_CONCURRENT_UPLOADS: usize = 32;
+/// Total size of the request bodies being read that are larger than a connection's buffer. Small bodies have
+/// their own budget, so that they do not wait behind large ones.
+const SMALL_UPLOADS_BUDGET_BYTES: usize = 4 << 20;
+const LARGE_UPLOADS_BUDGET_BYTES: usize = 16 << 20;
+const MAX_SMALL_UPLOAD_BYTES: usize = 128 * 1024;
 
 /// Maximum number of request heads pooled for reuse.
 const MAX_POOLED_REQUEST_HEADS: usize = 64;
@@ -50,7 +56,8 @@ const MAX_POOLED_REQUEST_HEADS: usize = 64;
 /// State shared by all connections of one listener.
 pub(super) struct ApiServer {
     local_store: Rc<LocalStore>,
-    upload_permits: Semaphore,
+    small_uploads_budget: Semaphore,
+    large_uploads_budget: Semaphore,
     draining: Cell<bool>,
     /// Notified when draining starts.
     drain_started: Notify,
@@ -86,7 +93,8 @@ pub(super) async fn run(
 ) {
     let api = Rc::new(ApiServer {
         local_store: local,
-        upload_permits: Semaphore::new(MAX_CONCURRENT_UPLOADS),
+        small_uploads_budget: Semaphore::new(SMALL_UPLOADS_BUDGET_BYTES),
+        large_uploads_budget: Semaphore::new(LARGE_UPLOADS_BUDGET_BYTES),
         draining: Cell::new(false),
         drain_started: Notify::new(),
         connection_wakers: RefCell::default(),
@@ -167,8 +175,21 @@ impl ApiServer {
         self.local_store.stats.record_cross_origin_rejection();
     }
 
-    fn upload_permits(&self) -> &Semaphore {
-        &self.upload_permits
+    /// Waits until there is memory for a request body of `length` bytes.
+    async fn reserve_upload(&self, length: usize) -> Option<SemaphorePermit<'_>> {
+        let is_small = length <= MAX_SMALL_UPLOAD_BYTES;
+        let budget = if is_small { &self.small_uploads_budget } else { &self.large_uploads_budget };
+        budget.acquire_many(length as u32).await.ok()
+    }
+
+    /// Returns `true`, and counts a rejection, if there is no memory for more work on an open connection.
+    fn check_overload(&self) -> bool {
+        let is_busy = self.connection_wakers.borrow().len() >= GUARANTEED_CONCURRENCY;
+        let is_rejected = is_busy && memory::refresh_level() == MemoryLevel::Critical;
+        if is_rejected {
+            memory::record_rejection();
+        }
+        is_rejected
     }
 
     fn set_phase(&self, phase: ListenerPhase) {
