@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
@@ -20,10 +21,15 @@ use crate::{
 /// Memory overhead of one TTL, in bytes.
 const LEASE_OVERHEAD_BYTES: usize = 72;
 
+/// Sizes at which the index may be rebuilt. A smaller one wastes little, and a larger one would take too long.
+const REBUILD_LENGTHS: Range<usize> = 1000..200_000;
+
 #[derive(Debug, Default)]
 pub(super) struct ExpiryIndex {
     deadlines: BTreeSet<(u64, SlotId)>,
     leases: BTreeMap<SlotId, Lease>,
+    /// The highest number of leases since the last rebuild.
+    peak_len: usize,
 }
 
 /// The TTL of a stored value. Times are in milliseconds to save memory.
@@ -75,6 +81,7 @@ impl ExpiryIndex {
         if let (EntryId::Value(id), Some(lease)) = (id, lease) {
             self.deadlines.insert((lease.deadline_ms, id));
             self.leases.insert(id, lease);
+            self.peak_len = self.peak_len.max(self.leases.len());
         }
     }
 
@@ -83,6 +90,16 @@ impl ExpiryIndex {
             && let Some(lease) = self.leases.remove(&id)
         {
             self.deadlines.remove(&(lease.deadline_ms, id));
+            self.rebuild_if_sparse();
+        }
+    }
+
+    /// Reallocates the trees once they have halved, because their scattered nodes keep all pages in use.
+    fn rebuild_if_sparse(&mut self) {
+        if self.leases.len() < self.peak_len / 2 && REBUILD_LENGTHS.contains(&self.leases.len()) {
+            self.peak_len = self.leases.len();
+            self.deadlines = std::mem::take(&mut self.deadlines).into_iter().collect();
+            self.leases = std::mem::take(&mut self.leases).into_iter().collect();
         }
     }
 
