@@ -1,0 +1,53 @@
+//! Tests the store under the default memory limit.
+
+use std::{
+    io::BufRead,
+    net::{SocketAddr, TcpStream},
+};
+
+use testkit::{Process, built_binary_path, free_port, retry};
+
+use crate::{MIB, cgroup::MemoryCgroup, client::Client};
+
+#[test]
+fn full_store_rejects_excess_readers_and_recovers() {
+    let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    limit.current = limit.maximum;
+    rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).unwrap();
+    let cgroup = MemoryCgroup::new(128 << 20);
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let _sidecar = Process::start("KILL", log.path(), |command| {
+        command
+            .args(cgroup.wrapper())
+            .arg(built_binary_path("sidecar").unwrap())
+            .args(["kv", "--port", &address.port().to_string()])
+            .args(["--admin-address", &format!("127.0.0.1:{}", free_port())])
+    })
+    .unwrap();
+    retry("the store to start", || TcpStream::connect(address).ok());
+    let mut client = Client::connect(address);
+    assert_eq!(client.request("PUT /map?k=small", &[1; 30_000]), 201);
+    for number in 0..50 {
+        assert_eq!(client.request(&format!("PUT /map?k={number}"), &vec![1; MIB]), 201);
+    }
+
+    let mut readers = Vec::new();
+    let mut rejected = 0;
+    for _ in 0..2000 {
+        let mut reader = Client::connect(address);
+        reader.send(&b"GET /map?k=small&k=0 HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(2));
+        if reader.0.fill_buf().unwrap().starts_with(b"HTTP/1.1 200") {
+            readers.push(reader);
+        } else {
+            assert_eq!(reader.receive().0, 503);
+            rejected += 1;
+        }
+    }
+    assert!(readers.len() >= 200 && rejected > 0, "{rejected} were rejected");
+    assert_eq!(client.request("GET /value?k=small", b""), 200);
+    drop(readers);
+    retry("the store to recover", || {
+        (Client::connect(address).request("GET /status", b"") == 200).then_some(())
+    });
+}
