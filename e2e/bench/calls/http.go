@@ -35,7 +35,18 @@ func serveHTTP(listener net.Listener) error {
 			w.Write(bulkBuffer)
 		}
 	})
+	handleTransfers()
 	return http.Serve(listener, nil)
+}
+
+// serveHTTP2 serves the handlers of serveHTTP, with windows that are larger than TCP's.
+func serveHTTP2(listener net.Listener) error {
+	server := http.Server{
+		Protocols: new(http.Protocols),
+		HTTP2:     &http.HTTP2Config{MaxReceiveBufferPerConnection: 16 << 20, MaxReceiveBufferPerStream: 16 << 20},
+	}
+	server.Protocols.SetUnencryptedHTTP2(true)
+	return server.Serve(listener)
 }
 
 // A barrier makes all requests of a burst concurrent, however slow the machine is.

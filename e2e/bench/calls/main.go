@@ -11,6 +11,8 @@
 //	stream      100 B round trips on 32 gRPC streams of one connection, at the maximum rate
 //	pingpong    RATE round trips of 64 B per second, on COUNT TCP connections
 //	connect     the same with a new connection for each
+//	reply       COUNT GETs of 512 KiB in turn, each on a new connection that has completed a small GET
+//	beside      RATE GETs of 1 KiB per second beside COUNT downloads, whose MB/s follow on a second line
 //	kv-get, kv-put, redis-get, redis-put
 //	            values of 100 B on COUNT connections, at the maximum rate
 //
@@ -21,12 +23,18 @@
 //	download    one gRPC stream of 64 KiB messages from the server
 //	upload      one gRPC stream of 64 KiB messages to the server
 //
+// These print the MB/s that the receiver saw during all of DURATION, and during its second half:
+//
+//	pull        one endless GET
+//	push        one endless PUT
+//
 // These print "ready", and run until they are stopped:
 //
-//	serve       HTTP/1.1, gRPC and TCP on ports 8080, 8081 and 8082 of the IP address
+//	serve       HTTP/1.1, gRPC, TCP and HTTP/2 on ports 8080 to 8083 of the IP address
 //	lookups     the operator's lookup stream, with operator.pem and operator.key from the working directory
 //	link        returns the packets of the TUN device ADDRESS after DELAY, at RATE megabytes per second
 //	idle        COUNT TCP connections, each after one round trip
+//	pause       COUNT endless GETs whose bodies are not read
 //
 // Any failed or incorrect response ends the program with status 1.
 package main
@@ -61,6 +69,10 @@ var clients = map[string]func(options) error{
 	"pingpong":  runPingPong,
 	"connect":   runConnect,
 	"bulk":      runBulk,
+	"reply":     runReplies,
+	"beside":    runBesideDownloads,
+	"pull":      runPull,
+	"push":      runPush,
 	"kv-get":    kvGet.run,
 	"kv-put":    kvPut.run,
 	"redis-get": redisGet.run,
@@ -72,6 +84,7 @@ var daemons = map[string]func(options) error{
 	"lookups": serveLookups,
 	"link":    runLink,
 	"idle":    holdIdle,
+	"pause":   holdPaused,
 }
 
 func main() {

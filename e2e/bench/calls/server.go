@@ -6,7 +6,7 @@ import (
 )
 
 func serve(o options) error {
-	servers := map[string]func(net.Listener) error{"8080": serveHTTP, "8081": serveGRPC, "8082": serveTCP}
+	servers := map[string]func(net.Listener) error{"8080": serveHTTP, "8081": serveGRPC, "8082": serveTCP, "8083": serveHTTP2}
 	failed := make(chan error)
 	for port, server := range servers {
 		listener, err := net.Listen("tcp4", net.JoinHostPort(o.address, port))

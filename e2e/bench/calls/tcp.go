@@ -75,12 +75,15 @@ func runBulk(o options) error {
 }
 
 func holdIdle(o options) error {
-	callers := onOpenConnections(o, roundTrip(echoMessage))
+	return hold(onOpenConnections(o, roundTrip(echoMessage)))
+}
+
+func hold(connections any) error {
 	fmt.Println("ready")
 	for {
 		time.Sleep(time.Hour)
 		// The garbage collector closes unreachable connections.
-		runtime.KeepAlive(callers)
+		runtime.KeepAlive(connections)
 	}
 }
 

@@ -41,7 +41,7 @@ clean_up() {
   rm -rf "$WORK"
 }
 
-# sample METRIC PROGRAM ROUND VALUE: records one measurement. METRIC must be listed in figures.tsv.
+# sample METRIC PROGRAM ROUND VALUE: records one measurement. For `run`, METRIC must be listed in figures.tsv.
 sample() { printf '%s\t%s\t%s\t%s\n' "$@" >>"$WORK/samples.tsv"; }
 
 # skip CASE REASON: records a skipped case, to be listed below the tables.

@@ -98,12 +98,15 @@ start_mesh_proxy() {
 # await_mesh_proxy PROGRAM POD
 await_mesh_proxy() {
   if [[ $1 == ours ]]; then
-    await "$1-$2" in_namespace "$1-$2" curl -sf --noproxy '*' --max-time 2 -o /dev/null http://127.0.0.1:15470/ready
+    await_sidecar "$1-$2"
   else
     await "$1-$2" is_peer_listening "$1-$2"
   fi
   require_unprivileged "$1-$2"
 }
+
+# await_sidecar NAME
+await_sidecar() { await "$1" in_namespace "$1" curl -sf --noproxy '*' --max-time 2 -o /dev/null http://127.0.0.1:15470/ready; }
 
 is_peer_listening() { [[ -n $(in_namespace "$1" ss -Hltn 'sport = 18082 or sport = 28082') ]]; }
 
