@@ -18,6 +18,7 @@ pub struct DiskFill {
     /// Object offset of the next byte to arrive.
     offset: u64,
     chunk: Option<Chunk>,
+    has_queued_chunk: bool,
     has_skipped_bytes: bool,
     /// Whether the response continues beyond the bytes that may be stored.
     pub(super) is_truncated: bool,
@@ -31,6 +32,7 @@ impl DiskFill {
             commands,
             offset,
             chunk: None,
+            has_queued_chunk: false,
             has_skipped_bytes: false,
             is_truncated: false,
         }
@@ -75,6 +77,11 @@ impl DiskFill {
     /// Records that the body is stalled because the client is not reading.
     pub fn mark_client_stalled(&mut self) {
         self.registration.progress.is_client_stalled.store(true, Relaxed);
+        // A client's socket may take less than one chunk, and other readers cannot start without the first. Doing
+        // this for every chunk would fragment the objects of slow clients.
+        if !self.has_queued_chunk {
+            self.send_chunk();
+        }
     }
 
     fn skip(&mut self, count: usize) {
@@ -93,6 +100,7 @@ impl DiskFill {
     fn send_chunk(&mut self) {
         let object = &self.registration.object;
         if let Some(chunk) = self.chunk.take().filter(|chunk| object.first_gap(chunk.range()).is_some()) {
+            self.has_queued_chunk = true;
             // Sending fails only if the writer has panicked, which the hang detection reports.
             let _ = self.commands.send(Command::Write(chunk));
         }
