@@ -1,7 +1,7 @@
 //! Tests the store under the default memory limit.
 
 use std::{
-    io::BufRead,
+    io::{BufRead, Write},
     net::{SocketAddr, TcpStream},
 };
 
@@ -9,23 +9,55 @@ use testkit::{Process, built_binary_path, free_port, retry};
 
 use crate::{MIB, cgroup::MemoryCgroup, client::Client};
 
-#[test]
-fn full_store_rejects_excess_readers_and_recovers() {
+/// Returns the address of a store, and what keeps it running.
+fn start(max_size: &str) -> (SocketAddr, impl Sized) {
     let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     limit.current = limit.maximum;
     rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).unwrap();
     let cgroup = MemoryCgroup::new(128 << 20);
     let log = tempfile::NamedTempFile::new().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let _sidecar = Process::start("KILL", log.path(), |command| {
+    let sidecar = Process::start("KILL", log.path(), |command| {
         command
             .args(cgroup.wrapper())
             .arg(built_binary_path("sidecar").unwrap())
-            .args(["kv", "--port", &address.port().to_string()])
+            .args(["kv", "--max-size", max_size, "--port", &address.port().to_string()])
             .args(["--admin-address", &format!("127.0.0.1:{}", free_port())])
     })
     .unwrap();
     retry("the store to start", || TcpStream::connect(address).ok());
+    (address, (sidecar, cgroup, log))
+}
+
+#[test]
+fn largest_allowed_store_survives_overwrites_beside_paused_readers() {
+    let (address, _running) = start("96Mi");
+    let value = vec![1; MIB];
+    let mut client = Client::connect(address);
+    for number in 0..75 {
+        retry("the value to be stored", || {
+            (Client::connect(address).request(&format!("PUT /map?k={number}"), &value) == 201).then_some(())
+        });
+    }
+    let open = |line: &str, length| {
+        let mut client = Client::connect(address);
+        client.send_head(line, length);
+        client
+    };
+    let _readers: Vec<_> = (0..16).map(|key| open(&format!("GET /value?k={key}"), 0)).collect();
+    std::thread::scope(|scope| {
+        for number in 0..100 {
+            let mut writer = open(&format!("PUT /map?k={}", number % 16), MIB).0;
+            let value = &value;
+            scope.spawn(move || writer.get_mut().write_all(value).and_then(|()| writer.fill_buf().map(drop)));
+        }
+    });
+    assert!(matches!(client.request("GET /status", b""), 200 | 503));
+}
+
+#[test]
+fn full_store_rejects_excess_readers_and_recovers() {
+    let (address, _running) = start("64Mi");
     let mut client = Client::connect(address);
     assert_eq!(client.request("PUT /map?k=small", &[1; 30_000]), 201);
     for number in 0..50 {

@@ -17,6 +17,7 @@ use sidecar_http_types::message::{ChunkParser, ChunkSegment, Framing, MAX_HEAD_B
 use sidecar_net::{
     AcceptedConnection, ConnectionPermit, DeadlineTimer, Stream,
     buffer::{Buffer, SMALL_BUFFER_SIZE},
+    memory::{self, MemoryLevel},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf},
@@ -25,7 +26,7 @@ use tokio::{
 };
 
 use super::{
-    ApiServer, HandlerOutcome, MAX_VALUE_LEN, guard,
+    ApiServer, HandlerOutcome, MAX_SMALL_UPLOAD_BYTES, MAX_VALUE_LEN, guard,
     listing::KeyStream,
     long_poll,
     output::Output,
@@ -398,11 +399,21 @@ impl ClientConnection {
         body.extend_from_slice(&self.input()[..buffered]);
         self.consume_input(buffered);
         while body.len() < length {
+            self.check_upload_memory(length)?;
             let remaining = (length - body.len()) as u64;
             let read = timeout(READ_TIMEOUT, (&mut self.stream).take(remaining).read_buf(&mut body)).await;
             self.check_body_read(read)?;
         }
         Ok(body)
+    }
+
+    /// Rejects a large upload while memory is short. Beside a full store, a few of them can reach the limit.
+    fn check_upload_memory(&mut self, length: usize) -> Result<(), ConnectionAction> {
+        if length > MAX_SMALL_UPLOAD_BYTES && memory::refresh_level() >= MemoryLevel::Full {
+            memory::record_rejection();
+            return Err(self.reject_overloaded());
+        }
+        Ok(())
     }
 
     async fn read_chunked_body(&mut self, api: &ApiServer) -> Result<Vec<u8>, ConnectionAction> {
@@ -417,6 +428,7 @@ impl ClientConnection {
                             reservation = api.reserve_upload(MAX_VALUE_LEN).await;
                             body.reserve_exact(MAX_VALUE_LEN - body.len());
                         }
+                        self.check_upload_memory(body.len())?;
                         body.extend_from_slice(&self.input()[..count]);
                         (count, false)
                     }
