@@ -62,6 +62,8 @@ impl Services {
         tasks: &BackgroundTasks,
     ) -> Result<Self, RuntimeError> {
         let workers = Workers::start(options.threads.get()).map_err(RuntimeError::ThreadSpawn)?;
+        // Listeners size their buffers by the budget, which the first measurement sets.
+        sidecar_net::memory::refresh_level();
         tasks.spawn(sidecar_net::memory_monitor::run(workers.worker_handles()));
         let metrics = AllListenerMetrics {
             http: http::HttpMetrics::register(registry),

@@ -10,6 +10,7 @@ use prometheus_client::{
     registry::Registry,
 };
 use sidecar_base::clock::since_epoch;
+use sidecar_net::memory::BUDGET;
 
 /// The unit of `/proc/self/stat` (`USER_HZ`). The kernel ABI fixes it, regardless of the actual tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -24,7 +25,15 @@ crds::metrics! {
 
     MEMORY: Gauge = "process_resident_memory_bytes", &[],
         "Resident memory",
-        "Compare with the container's memory limit. It grows with in-flight bodies and TLS connections";
+        "It grows with in-flight bodies and TLS connections. The container is also charged for socket buffers";
+
+    BUFFER_BUDGET: Gauge = "sidecar_buffer_budget_bytes", &[],
+        "Memory by which socket buffers, stream windows and copy buffers may grow",
+        "With `sidecar_buffer_reserved_bytes`";
+
+    BUFFER_RESERVED: Gauge = "sidecar_buffer_reserved_bytes", &[],
+        "The part of the buffer budget that transfers hold",
+        "Above half of `sidecar_buffer_budget_bytes`, distant transfers slow down: raise the memory limit";
 
     OVERLOAD_REJECTIONS: Counter = "sidecar_overload_rejections", &[],
         "Connections and requests that were rejected or reset to stay within the memory limit",
@@ -63,6 +72,8 @@ impl Collector for ProcessCollector {
         encode_gauge(&mut encoder, &START_TIME, self.start_time.as_secs_f64())?;
         ConstCounter::new(sidecar_net::memory::rejection_count())
             .encode(OVERLOAD_REJECTIONS.encode(&mut encoder)?)?;
+        encode_gauge(&mut encoder, &BUFFER_BUDGET, BUDGET.capacity() as f64)?;
+        encode_gauge(&mut encoder, &BUFFER_RESERVED, BUDGET.reserved() as f64)?;
         if let Some(seconds) = cpu_seconds() {
             ConstCounter::new(seconds).encode(CPU.encode(&mut encoder)?)?;
         }

@@ -56,6 +56,11 @@ impl MemoryCgroup {
         self.read_number(self.names.limit).filter(|limit| (1..MAX_LIMIT).contains(limit))
     }
 
+    /// Version 1 accounts for socket buffers separately.
+    pub(super) fn includes_sockets(&self) -> bool {
+        self.names.limit == V2.limit
+    }
+
     /// Returns the usage, including the kernel's memory and the page cache.
     pub(super) fn usage(&self) -> Option<u64> {
         self.read_number(self.names.usage)

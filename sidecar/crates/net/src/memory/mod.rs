@@ -1,10 +1,13 @@
-//! Tells the data plane how close the process is to its memory limit, so that it sheds load before the kernel
-//! kills it.
+//! Keeps the process within its memory limit. The [`Budget`] sizes buffers so that slow peers cause only
+//! backpressure, and the [`MemoryLevel`] tells the data plane to shed load if there are too many even so.
 //!
 //! Usage is measured rather than estimated from connections, because the store, the cache and the kernel's
 //! sockets count against the same limit.
 
+mod budget;
 mod cgroup;
+mod demand;
+mod stalls;
 
 use std::{
     sync::{
@@ -17,10 +20,21 @@ use std::{
 use parking_lot::Mutex;
 
 use self::cgroup::{MemoryCgroup, own_anonymous_bytes};
+pub use self::{
+    budget::{BUDGET, Budget, MAX_INITIAL_SIZE, OpenCount, Reservation},
+    demand::Demand,
+    stalls::StallGuard,
+};
+pub(crate) use self::{
+    demand::{DemandMeter, EARLY_SIZE},
+    stalls::AcceptPacer,
+};
 use crate::limits::LogThrottle;
 
 /// A thread always takes this many connections and requests. They cannot be what fills the memory.
 pub const GUARANTEED_CONCURRENCY: usize = 32;
+/// A buffer counts as unused after this long without bulk data.
+pub(crate) const IDLE_PERIOD: Duration = Duration::from_secs(1);
 const HIGH_PERCENT: u8 = 70;
 const FULL_PERCENT: u8 = 80;
 const CRITICAL_PERCENT: u8 = 90;
@@ -41,12 +55,11 @@ static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default)
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemoryLevel {
     Normal,
-    /// Idle tunnels close, and windows and buffers shrink.
+    /// Idle tunnels close, and windows and buffers stop growing.
     High,
     /// New connections are rejected, with a reason if their protocol allows it.
     Full,
-    /// New connections are reset unread, requests on open ones are rejected, and tunnel streams with a large
-    /// backlog are reset.
+    /// New connections are reset unread, and requests on open ones are rejected.
     Critical,
 }
 
@@ -67,12 +80,19 @@ pub fn refresh_level() -> MemoryLevel {
         && let Some(mut next) = NEXT_MEASUREMENT.try_lock()
         && *next < Some(Instant::now())
     {
-        let (used, limit) = measure(cgroup).unwrap_or((0, u64::MAX));
+        // The files cannot be opened while descriptors are exhausted, which must not lift the budget.
+        let Some((used, limit)) = measure(cgroup) else {
+            PERCENT_USED.store(0, Ordering::Relaxed);
+            *next = Some(Instant::now() + MAX_MEASURE_INTERVAL);
+            return MemoryLevel::Normal;
+        };
         let stored = STORED_BYTES.load(Ordering::Relaxed).min(used).min(limit - 1);
         let (used, limit) = (used - stored, limit - stored);
         PERCENT_USED.store((used * 100 / limit).min(100) as u8, Ordering::Relaxed);
+        let headroom = high_threshold(limit).saturating_sub(used);
+        BUDGET.update(limit as usize, headroom as usize);
         // Usage grows by no more than about a byte per nanosecond.
-        let interval = Duration::from_nanos(high_threshold(limit).saturating_sub(used));
+        let interval = Duration::from_nanos(headroom);
         *next = Some(Instant::now() + interval.clamp(MIN_MEASURE_INTERVAL, MAX_MEASURE_INTERVAL));
     }
     level()
@@ -81,6 +101,10 @@ pub fn refresh_level() -> MemoryLevel {
 /// Returns the memory limit in bytes, if there is one.
 pub fn limit() -> Option<u64> {
     CGROUP.as_ref()?.limit()
+}
+
+pub(crate) fn limit_includes_sockets() -> bool {
+    CGROUP.as_ref().is_some_and(MemoryCgroup::includes_sockets)
 }
 
 /// Excludes the key-value store's data from both the usage and the limit. Rejections cannot free that memory, so a

@@ -1,0 +1,97 @@
+//! Handles transfers that take their memory only after their connections were admitted.
+
+use std::{
+    io,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    BUDGET, GUARANTEED_CONCURRENCY, MAX_INITIAL_SIZE, MemoryLevel, PERCENT_USED, record_rejection,
+    refresh_level,
+};
+
+/// A smaller message takes about as much memory as its connection.
+const MIN_BULK_BYTES: u64 = 16 * 1024;
+/// From this usage on, a transfer is reset when it first has to wait for its reader, and then whenever it has to.
+const FIRST_STALL_PERCENT: u8 = 92;
+const ANY_STALL_PERCENT: u8 = 97;
+/// How long a new transfer may take to fill its buffers.
+const FILL_TIME: Duration = Duration::from_millis(250);
+
+/// The number of running transfers that have had to wait for their readers.
+static STALLED_TRANSFERS: AtomicUsize = AtomicUsize::new(0);
+
+/// The last defense against an OOM kill, for connections that were idle and then fill their buffers all at once.
+#[derive(Debug, Default)]
+pub struct StallGuard {
+    has_stalled: bool,
+}
+
+/// Leaves a burst of slow transfers in the listen backlog until the memory of the earlier ones can be measured. The
+/// excess is then rejected at its start, instead of being reset later.
+pub(crate) struct AcceptPacer {
+    period_end: Instant,
+    max_open: usize,
+}
+
+impl StallGuard {
+    /// Fails, and counts a rejection, if there is no memory for a transfer to wait for its reader.
+    pub fn admit_stall(&mut self, transferred_bytes: u64) -> io::Result<()> {
+        if transferred_bytes < MIN_BULK_BYTES {
+            return Ok(());
+        }
+        let max_percent = if std::mem::replace(&mut self.has_stalled, true) {
+            ANY_STALL_PERCENT
+        } else {
+            STALLED_TRANSFERS.fetch_add(1, Relaxed);
+            FIRST_STALL_PERCENT
+        };
+        if are_many_stalled()
+            && refresh_level() == MemoryLevel::Critical
+            && PERCENT_USED.load(Relaxed) >= max_percent
+        {
+            record_rejection();
+            return Err(io::Error::new(
+                io::ErrorKind::OutOfMemory,
+                "the reader is slow, and memory is short",
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for StallGuard {
+    fn drop(&mut self) {
+        if self.has_stalled {
+            STALLED_TRANSFERS.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+impl AcceptPacer {
+    pub(crate) fn new() -> Self {
+        Self { period_end: Instant::now(), max_open: 0 }
+    }
+
+    /// Waits if the sockets that were opened recently, and are still open, could use up the free memory.
+    pub(crate) async fn wait(&mut self) {
+        if !are_many_stalled() || refresh_level() >= MemoryLevel::Full {
+            return;
+        }
+        if BUDGET.open_count() >= self.max_open && Instant::now() < self.period_end {
+            sleep_until(self.period_end).await;
+        }
+        if Instant::now() >= self.period_end {
+            self.period_end = Instant::now() + FILL_TIME;
+            self.max_open =
+                BUDGET.open_count() + BUDGET.headroom() / MAX_INITIAL_SIZE + 2 * GUARANTEED_CONCURRENCY;
+        }
+    }
+}
+
+fn are_many_stalled() -> bool {
+    STALLED_TRANSFERS.load(Relaxed) > GUARANTEED_CONCURRENCY
+}
