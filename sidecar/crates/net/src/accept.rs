@@ -26,7 +26,8 @@ use super::{
     AsyncTcpStream, HopChain, Socket, Stream, Worker, Workers,
     handover::SocketHandle,
     hop_chain::ConnectionSource,
-    memory::{self, GUARANTEED_CONCURRENCY, MemoryLevel},
+    memory::{self, AcceptPacer, BUDGET, GUARANTEED_CONCURRENCY, MemoryLevel},
+    socket_buffers::set_initial_receive_buffer,
     tls::TlsServer,
     workers::ConnectionCountGuard,
 };
@@ -103,7 +104,13 @@ impl Acceptor {
     async fn run(self, stop: CancellationToken) {
         let mut reserve_fd = open_reserve_fd();
         let mut backoff = INITIAL_BACKOFF;
+        let mut buffer_size = 0;
+        let mut pacer = AcceptPacer::new();
         loop {
+            let size = BUDGET.next_initial_size(buffer_size);
+            if std::mem::replace(&mut buffer_size, size) != size {
+                set_initial_receive_buffer(&self.socket, size);
+            }
             let accepted = tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -113,6 +120,7 @@ impl Acceptor {
                 Ok((stream, permit)) => {
                     backoff = INITIAL_BACKOFF;
                     self.dispatch(stream, permit).await;
+                    pacer.wait().await;
                 }
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {

@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 
-use crate::memory::{self, MemoryLevel};
+use crate::memory::{self, BUDGET};
 
 /// Large enough for a message head and most small bodies.
 pub const SMALL_BUFFER_SIZE: usize = 16 * 1024;
@@ -36,7 +36,7 @@ struct BufferPool {
 pub struct Buffer {
     /// The storage. It is fully initialized, so that it can be passed directly to a read.
     bytes: Vec<u8>,
-    /// Number of unused bytes at the start of the storage.
+    /// Number of unused bytes at the start of the storage. Only a large buffer has any.
     padding: usize,
     start: usize,
     end: usize,
@@ -52,6 +52,9 @@ impl Buffer {
             memory::refresh_level();
             vec![0; padding + size]
         });
+        if padding > 0 {
+            BUDGET.charge(LARGE_BUFFER_SIZE);
+        }
         Self { bytes, padding, start: padding, end: padding }
     }
 
@@ -118,6 +121,9 @@ impl Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
+        if self.padding > 0 {
+            BUDGET.refund(LARGE_BUFFER_SIZE);
+        }
         let size = self.capacity();
         if !matches!(size, SMALL_BUFFER_SIZE | LARGE_BUFFER_SIZE) || self.padding != padding_for(size) {
             return;
@@ -150,9 +156,9 @@ pub(crate) fn drop_spare_buffers() {
     POOL.set(BufferPool { small: Vec::new(), large: Vec::new() });
 }
 
-/// Returns the buffer size for a bulk transfer, which is large unless memory is short.
+/// Returns the buffer size for a bulk transfer, which is large while the budget has room.
 pub fn bulk_buffer_size() -> usize {
-    if memory::level() == MemoryLevel::Normal { LARGE_BUFFER_SIZE } else { SMALL_BUFFER_SIZE }
+    if BUDGET.max_read_size() >= LARGE_BUFFER_SIZE { LARGE_BUFFER_SIZE } else { SMALL_BUFFER_SIZE }
 }
 
 fn padding_for(size: usize) -> usize {

@@ -12,7 +12,11 @@ use crds::{mesh::kernel::SocketPriority, units::Address};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{
-    AsyncTcpStream, HopChain, Keepalive, hop_chain::ConnectionSource, local_address::source_address_for,
+    AsyncTcpStream, HopChain, Keepalive,
+    hop_chain::ConnectionSource,
+    local_address::source_address_for,
+    memory::{BUDGET, MAX_INITIAL_SIZE},
+    socket_buffers::set_initial_receive_buffer,
 };
 
 /// The kernel rules reset a connection as a caller if its ports collide with a real connection to that caller.
@@ -45,6 +49,10 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
     let kind = Type::STREAM.nonblocking();
     let socket = Socket::new(Domain::for_address(ip), kind, Some(Protocol::TCP))?;
     socket.set_tcp_nodelay(true)?;
+    let buffer_size = BUDGET.initial_size();
+    if buffer_size < MAX_INITIAL_SIZE {
+        set_initial_receive_buffer(&socket, buffer_size);
+    }
     if options.delays_ack {
         socket.set_tcp_quickack(false)?;
     }

@@ -28,6 +28,7 @@ pub mod pipe;
 pub mod postgres;
 pub mod proxy_protocol;
 pub mod remote;
+mod socket_buffers;
 mod stream;
 mod tcp;
 pub mod tls;

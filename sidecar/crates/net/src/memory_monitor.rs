@@ -1,4 +1,5 @@
-//! Returns free memory to the kernel during and after a shortage, so that the [`MemoryLevel`] falls again.
+//! Returns idle sockets' buffers to the budget. During and after a shortage, it also returns free memory to the
+//! kernel, so that the [`MemoryLevel`] falls again.
 
 use std::time::{Duration, Instant};
 
@@ -7,21 +8,20 @@ use tokio::time::sleep;
 
 use crate::{
     Worker, buffer,
-    memory::{self, MemoryLevel},
+    memory::{self, BUDGET, MemoryLevel},
+    socket_buffers,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long releases continue after a shortage, while its connections close.
 const RELEASE_PERIOD: Duration = Duration::from_secs(120);
 
-/// Runs until the future is dropped. Returns at once if the process has no memory limit.
+/// Runs until the future is dropped.
 pub async fn run(workers: Vec<Worker>) {
-    if memory::limit().is_none() {
-        return;
-    }
     let mut release_until = Instant::now();
     loop {
         sleep(INTERVAL).await;
+        socket_buffers::reclaim_idle(BUDGET.take_starvation_flag());
         if memory::refresh_level() > MemoryLevel::Normal {
             release_until = Instant::now() + RELEASE_PERIOD;
         }

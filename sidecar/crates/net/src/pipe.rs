@@ -16,7 +16,7 @@ use rustix::{
     pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice},
 };
 
-use super::options;
+use super::{buffer::LARGE_BUFFER_SIZE, memory::BUDGET, options};
 
 /// The requested pipe size. 1 MiB is the kernel's maximum for unprivileged users.
 const PIPE_CAPACITY: usize = 1 << 20;
@@ -43,6 +43,7 @@ thread_local! {
 pub struct Pipe {
     /// `None` only during drop.
     fds: Option<PipeFds>,
+    /// These count against the memory budget.
     buffered_bytes: usize,
     /// Whether the source's low-water mark is currently raised.
     low_water_mark_raised: bool,
@@ -75,10 +76,12 @@ impl Pipe {
     /// must be empty: otherwise `WouldBlock` could mean either a full pipe or a socket without data.
     pub fn fill_from_socket(&mut self, from: impl AsFd, max_bytes: u64) -> io::Result<usize> {
         let Some(fds) = &self.fds else { return Ok(0) };
-        let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX).min(fds.capacity);
+        let capacity = BUDGET.max_read_size().max(LARGE_BUFFER_SIZE).min(fds.capacity);
+        let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX).min(capacity);
         let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
         let moved = splice(from, None, &fds.write, None, max_bytes, flags)?;
         self.buffered_bytes += moved;
+        BUDGET.charge(moved);
         Ok(moved)
     }
 
@@ -103,6 +106,7 @@ impl Pipe {
         let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
         let moved = splice(&fds.read, None, to, None, self.buffered_bytes, flags)?;
         self.buffered_bytes -= moved;
+        BUDGET.refund(moved);
         Ok(moved)
     }
 
@@ -145,6 +149,7 @@ impl Drop for PipeFds {
 
 impl Drop for Pipe {
     fn drop(&mut self) {
+        BUDGET.refund(self.buffered_bytes);
         let Some(fds) = self.fds.take().filter(|_| self.buffered_bytes == 0) else { return };
         // If the thread is exiting, the pool may be gone and the pipe is simply closed.
         let _ = IDLE_PIPES.try_with(|idle| {

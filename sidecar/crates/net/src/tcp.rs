@@ -1,5 +1,5 @@
 //! An async TCP stream. Unlike tokio's, it learns about urgent data through readiness events, so that a proxy
-//! does not have to query the kernel before every read.
+//! does not have to query the kernel before every read. It also keeps its kernel buffers within the memory budget.
 
 use std::{
     fmt,
@@ -8,13 +8,17 @@ use std::{
     net::{IpAddr, Shutdown, SocketAddr, TcpStream},
     os::fd::{AsFd, BorrowedFd},
     pin::Pin,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
 
 use futures::FutureExt;
 use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
     net::{RecvFlags, SendFlags, recv, sockopt},
 };
@@ -25,11 +29,12 @@ use tokio::io::{
     unix::{AsyncFd, AsyncFdReadyGuard},
 };
 
-use super::options;
+use super::{memory::BUDGET, options, socket_buffers::SocketBuffers};
 
 /// A TCP connection registered with the runtime of its thread.
 pub struct AsyncTcpStream {
-    socket: AsyncFd<TcpStream>,
+    socket: AsyncFd<Arc<TcpStream>>,
+    buffers: Box<SocketBuffers>,
     /// Set if data may have arrived since the last readiness event. The readiness flags then cannot rule out
     /// urgent (out-of-band) data.
     readiness_may_be_stale: AtomicBool,
@@ -40,6 +45,7 @@ impl AsyncTcpStream {
     pub fn from_std(socket: TcpStream) -> io::Result<Self> {
         Ok(Self {
             socket: readiness::register_connection(socket)?,
+            buffers: Box::new(SocketBuffers::new(&BUDGET)),
             readiness_may_be_stale: AtomicBool::new(false),
         })
     }
@@ -112,11 +118,13 @@ impl AsyncTcpStream {
     ) -> Poll<io::Result<usize>> {
         let mut ready = ready!(self.socket.poll_read_ready(context))?;
         let buffer = buffer();
+        let length = buffer.len();
         loop {
             // Unlike `read`, `recv` does not pass through the kernel's file layer and its permission checks.
-            if let Ok(read) = ready.try_io(|socket| Ok(recv(socket, &mut *buffer, RecvFlags::empty())?.0)) {
+            let receive = || Ok(recv(self, &mut *buffer, RecvFlags::empty())?.0);
+            if let Ok(read) = ready.try_io(|socket| self.buffers.read(socket.get_ref(), length, receive)) {
                 let count = read?;
-                let is_full = count == buffer.len();
+                let is_full = count == length;
                 self.readiness_may_be_stale.store(is_full, Ordering::Relaxed);
                 // A short read means that the socket has no more data, so clear its readiness. The exception
                 // is a read that stopped early at an urgent byte.
@@ -166,9 +174,30 @@ impl AsyncTcpStream {
         read
     }
 
-    /// Like [`Self::try_read_with`], for writing.
-    pub fn try_write_with<R>(&self, write: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
-        self.socket.try_io(Interest::WRITABLE, |_| write())
+    /// Calls `splice`, which takes bytes from the socket, and sizes the receive buffer for them.
+    pub fn track_splice(&self, splice: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
+        self.buffers.read(self.socket.get_ref(), usize::MAX, splice)
+    }
+
+    /// Like [`Self::try_read_with`], for a `write` that returns the number of bytes written.
+    pub fn try_write_with(&self, write: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
+        self.socket.try_io(Interest::WRITABLE, |socket| self.buffers.write(socket, usize::MAX, write))
+    }
+
+    /// Limits the bytes that wait in the kernel, and thereby the delay of the next write.
+    pub(crate) fn set_max_unsent(&self, bytes: usize) {
+        self.buffers.set_max_unsent(self.socket.get_ref(), bytes);
+    }
+
+    /// Ready once the unsent bytes are below their limit. A write cannot tell, because it succeeds as long as it
+    /// fits into the last segment.
+    pub(crate) fn poll_below_unsent_limit(&self, context: &mut Context<'_>) -> Poll<()> {
+        while let Ok(mut ready) = ready!(self.socket.poll_write_ready(context))
+            && poll(&mut [PollFd::new(self, PollFlags::OUT)], Some(&Timespec::default())) == Ok(0)
+        {
+            ready.clear_ready();
+        }
+        Poll::Ready(())
     }
 
     /// Writes without waiting, and lets the kernel hold the bytes back to share a packet with the next write. That
@@ -196,7 +225,7 @@ impl AsyncTcpStream {
         }
     }
 
-    fn urgent_readiness(&self) -> Option<AsyncFdReadyGuard<'_, TcpStream>> {
+    fn urgent_readiness(&self) -> Option<AsyncFdReadyGuard<'_, Arc<TcpStream>>> {
         // Return early if there is no `PRIORITY` readiness. `try_io` is cheaper than `ready` because it takes
         // no lock. A positive result must be confirmed below, because EOF also signals `PRIORITY`.
         self.socket.try_io(Interest::PRIORITY, |_| Ok(())).ok()?;
@@ -240,7 +269,8 @@ impl AsyncTcpStream {
     ) -> Poll<io::Result<usize>> {
         loop {
             let mut ready = ready!(self.socket.poll_write_ready(context))?;
-            if let Ok(written) = ready.try_io(|socket| write(socket.get_ref())) {
+            let socket = self.socket.get_ref();
+            if let Ok(written) = ready.try_io(|_| self.buffers.write(socket, length, || write(socket))) {
                 // A short write means that the buffer is full, so skip the call that would return
                 // `WouldBlock`.
                 if matches!(written, Ok(count) if 0 < count && count < length) {

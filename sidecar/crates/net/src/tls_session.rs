@@ -15,7 +15,10 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-use crate::tls::explain_session_error;
+use crate::{buffer::bulk_buffer_size, tls::explain_session_error};
+
+/// The default limit of rustls on records that wait for the transport.
+const MAX_UNSENT_BYTES: usize = 64 * 1024;
 
 /// A TLS stream over the transport `T`.
 #[derive(Debug)]
@@ -64,6 +67,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin> TlsSession<T> {
         self.skip_close_notify = true;
     }
 
+    fn limit_unsent_bytes(&mut self) {
+        let limit = Some(bulk_buffer_size().min(MAX_UNSENT_BYTES));
+        match &mut self.stream {
+            TlsStream::Client(stream) => stream.get_mut().1.set_buffer_limit(limit),
+            TlsStream::Server(stream) => stream.get_mut().1.set_buffer_limit(limit),
+        }
+    }
+
     /// Replaces a write error with the TLS alert that the peer sent before closing the connection, if there
     /// is one.
     fn explain_write_error(&mut self, context: &mut Context<'_>, error: io::Error) -> io::Error {
@@ -100,6 +111,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsSession<T> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.limit_unsent_bytes();
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         written.map_err(|error| self.explain_write_error(context, error))
     }
@@ -109,6 +121,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsSession<T> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.limit_unsent_bytes();
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
         written.map_err(|error| self.explain_write_error(context, error))
     }

@@ -1,15 +1,37 @@
-//! Socket options and ioctls. Each one passes a single integer, which the kernel accesses only during the
+//! Socket options and ioctls. Each one passes only integers, which the kernel accesses only during the
 //! call.
 
 use std::{
     ffi::c_int,
     io, mem,
     os::fd::{AsFd, AsRawFd},
+    time::Duration,
 };
 
 /// The ioctl that tests whether a socket is at urgent data. The value is from `asm-generic/sockios.h`, and is
 /// valid on all Linux architectures that Kubernetes supports.
 const SIOCATMARK: libc::Ioctl = 0x8905;
+
+/// From `asm-generic/socket.h`, since Linux 5.14.
+const SO_BUF_LOCK: c_int = 72;
+
+/// Positions in `struct tcp_info`, in units of 32 bits. The C libraries declare only the start of it.
+const TCPI_LAST_DATA_RECV: usize = 13;
+const TCPI_RTT: usize = 17;
+const TCPI_MIN_RTT: usize = 37;
+
+/// The values are the bits of `SO_BUF_LOCK`.
+#[derive(Debug, Clone, Copy)]
+pub enum SocketBuffer {
+    Send = 1,
+    Receive = 2,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct TcpTimes {
+    pub min_round_trip: Duration,
+    pub since_data_received: Duration,
+}
 
 /// Enables UDP GRO, which lets the kernel coalesce several datagrams from one sender into one message.
 pub fn enable_gro(socket: impl AsFd) -> io::Result<()> {
@@ -19,14 +41,7 @@ pub fn enable_gro(socket: impl AsFd) -> io::Result<()> {
 /// Returns `true` if the kernel supports UDP GSO. Kernels before Linux 4.18 would silently send a segmented
 /// message as one datagram.
 pub fn supports_gso(socket: impl AsFd) -> bool {
-    let (mut size, mut length): (c_int, _) = (0, mem::size_of::<c_int>() as libc::socklen_t);
-    let socket = socket.as_fd().as_raw_fd();
-    // SAFETY: the kernel writes at most `length` bytes to `size`, and updates `length`. Both outlive the
-    // call.
-    let result = unsafe {
-        libc::getsockopt(socket, libc::SOL_UDP, libc::UDP_SEGMENT, (&raw mut size).cast(), &raw mut length)
-    };
-    result == 0
+    get_option::<1>(socket, libc::SOL_UDP, libc::UDP_SEGMENT).is_ok()
 }
 
 /// Makes each received message report the local address that it was sent to.
@@ -48,6 +63,35 @@ pub fn set_recv_low_water_mark(socket: impl AsFd, bytes: c_int) -> io::Result<()
     set_int_option(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, bytes)
 }
 
+/// Lets the kernel resize a buffer, or locks it at its current size. Fails before Linux 5.14.
+pub fn set_autotuning(socket: impl AsFd, buffer: SocketBuffer, is_enabled: bool) -> io::Result<()> {
+    let [locks] = get_option(&socket, libc::SOL_SOCKET, SO_BUF_LOCK)?;
+    let wanted = if is_enabled { locks & !(buffer as u32) } else { locks | buffer as u32 };
+    if wanted == locks {
+        Ok(())
+    } else {
+        set_int_option(socket, libc::SOL_SOCKET, SO_BUF_LOCK, wanted as c_int)
+    }
+}
+
+/// Limits the window that a TCP socket advertises from now on.
+pub fn set_window_clamp(socket: impl AsFd, bytes: usize) -> io::Result<()> {
+    set_int_option(socket, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, bytes.try_into().unwrap_or(c_int::MAX))
+}
+
+pub fn tcp_times(socket: impl AsFd) -> io::Result<TcpTimes> {
+    let info = get_option::<{ TCPI_MIN_RTT + 1 }>(socket, libc::IPPROTO_TCP, libc::TCP_INFO)?;
+    let micros = match info[TCPI_MIN_RTT] {
+        // The kernel lacks the field, or has no sample.
+        0 | u32::MAX => info[TCPI_RTT],
+        micros => micros,
+    };
+    Ok(TcpTimes {
+        min_round_trip: Duration::from_micros(micros.into()),
+        since_data_received: Duration::from_millis(info[TCPI_LAST_DATA_RECV].into()),
+    })
+}
+
 /// Returns the number of written bytes that the peer has not acknowledged.
 pub fn unacked_bytes(socket: impl AsFd) -> io::Result<usize> {
     let mut count: c_int = 0;
@@ -62,6 +106,23 @@ pub fn is_at_urgent_mark(socket: impl AsFd) -> bool {
     // SAFETY: the kernel writes one integer, which outlives the call.
     let result = unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), SIOCATMARK, &raw mut at_mark) };
     result == 0 && at_mark != 0
+}
+
+/// Returns the first `N` words of an option. Those that the kernel does not have are zero.
+fn get_option<const N: usize>(socket: impl AsFd, level: c_int, option: c_int) -> io::Result<[u32; N]> {
+    let mut words = [0; N];
+    let mut length = mem::size_of_val(&words) as libc::socklen_t;
+    // SAFETY: the kernel writes at most `length` bytes to `words`, and updates `length`. Both outlive the call.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_fd().as_raw_fd(),
+            level,
+            option,
+            words.as_mut_ptr().cast(),
+            &raw mut length,
+        )
+    };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(words) }
 }
 
 fn set_int_option(socket: impl AsFd, level: c_int, option: c_int, value: c_int) -> io::Result<()> {

@@ -24,7 +24,7 @@ pub(super) fn is_next_byte_urgent(source: &AsyncTcpStream) -> io::Result<bool> {
 /// Splices from the socket into `pipe`. Returns `None` at an urgent byte, which cannot be spliced and
 /// otherwise looks like EOF or `WouldBlock`.
 pub(super) fn splice_until_urgent_byte(pipe: &mut Pipe, from: &AsyncTcpStream) -> io::Result<Option<usize>> {
-    let filled = pipe.fill_from_socket(from, u64::MAX);
+    let filled = from.track_splice(|| pipe.fill_from_socket(from, u64::MAX));
     let maybe_urgent = match &filled {
         Ok(count) => *count == 0,
         // `WouldBlock` can mean that the next byte is urgent. Only test for that if the runtime has reported

@@ -2,6 +2,8 @@
 
 use std::cell::Cell;
 
+use sidecar_net::memory::{self, MemoryLevel};
+
 /// A request cannot be retried once it has sent more than this many body bytes.
 const MAX_REPLAY_BYTES: usize = 64 * 1024;
 
@@ -38,7 +40,8 @@ impl Drop for ReplayBuffer {
 pub(super) fn append_for_replay(replay: &mut Option<ReplayBuffer>, sent: &[u8]) {
     let Some(ReplayBuffer(retained)) = replay else { return };
     let total = RETAINED_BYTE_COUNT.get() + sent.len();
-    let limit = if total <= MAX_REPLAY_BYTES_PER_THREAD { MAX_REPLAY_BYTES } else { GUARANTEED_REPLAY_BYTES };
+    let has_room = total <= MAX_REPLAY_BYTES_PER_THREAD && memory::level() == MemoryLevel::Normal;
+    let limit = if has_room { MAX_REPLAY_BYTES } else { GUARANTEED_REPLAY_BYTES };
     if retained.len() + sent.len() <= limit {
         retained.extend_from_slice(sent);
         RETAINED_BYTE_COUNT.set(total);

@@ -36,8 +36,13 @@ impl BodyPump {
             ready!(socket.poll_write_ready(context)).map_err(PumpError::Sink)?;
             self.is_sendfile_blocked = false;
             ready!(reader.poll_ready(context)).map_err(source_error)?;
-            match socket.try_write_with(|| reader.send_to(socket)) {
-                Ok(sent) => {
+            let mut sent = Ok(0);
+            let written = socket.try_write_with(|| {
+                sent = reader.send_to(socket)?;
+                Ok(*sent.as_ref().unwrap_or(&0))
+            });
+            match written {
+                Ok(_) => {
                     let count = sent.map_err(source_error)? as u64;
                     *remaining -= count;
                     self.bytes_sent += count;

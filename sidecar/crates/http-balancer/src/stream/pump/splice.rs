@@ -58,14 +58,15 @@ impl BodyPump {
             ready!(from.poll_read_ready(context)).map_err(PumpError::Source)?;
             let tap = self.tap.as_mut().filter(|tap| tap.is_active());
             let filled = match tap {
-                None => from.try_read_with(|| pipe.fill_from_socket(from, *remaining)),
+                None => from.try_read_with(|| from.track_splice(|| pipe.fill_from_socket(from, *remaining))),
                 Some(tap) => {
                     let Some((tap_buffer, capacity)) = tap.direct_buffer() else {
                         return Poll::Ready(Ok(()));
                     };
                     let limit = (*remaining).min(capacity as u64);
-                    let filled =
-                        from.try_read_with(|| pipe.fill_from_socket_and_copy(from, limit, tap_buffer));
+                    let filled = from.try_read_with(|| {
+                        from.track_splice(|| pipe.fill_from_socket_and_copy(from, limit, tap_buffer))
+                    });
                     if let Ok(count) = filled {
                         tap.commit_direct_write(count);
                     }

@@ -1,0 +1,173 @@
+//! Sizes a TCP socket's receive buffer, in place of the kernel's autotuning.
+//!
+//! `SO_RCVBUF` stops autotuning, but cannot exceed `net.core.rmem_max`, which is often 208 KiB. `SO_RCVLOWAT` grows
+//! a buffer without that limit, but only while `SO_BUF_LOCK` has unlocked it.
+
+use std::{
+    fs, io,
+    net::TcpStream,
+    os::fd::AsFd,
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
+
+use rustix::{
+    io::ioctl_fionread,
+    net::sockopt::{set_socket_recv_buffer_size, socket_recv_buffer_size},
+};
+
+use crate::{
+    memory::{self, Budget, DemandMeter, IDLE_PERIOD, MAX_INITIAL_SIZE, Reservation},
+    options::{self, SocketBuffer},
+};
+
+/// A buffer also holds the packets' metadata, for which Linux allows as much again as for the window.
+const OVERHEAD_FACTOR: usize = 2;
+/// A smaller window would not stay above two segments on the loopback interface while it shrinks.
+const MIN_SHRUNK_WINDOW: usize = 256 * 1024;
+/// Covers the resolution of the kernel's time since the last segment.
+const KERNEL_TICK: Duration = Duration::from_millis(10);
+
+/// The size at which autotuning stops.
+static KERNEL_MAX_SIZE: LazyLock<usize> = LazyLock::new(|| {
+    let sizes = fs::read_to_string("/proc/sys/net/ipv4/tcp_rmem").unwrap_or_default();
+    sizes.split_whitespace().nth(2).and_then(|size| size.parse().ok()).unwrap_or(usize::MAX)
+});
+
+pub(super) struct ReceiveBuffer {
+    initial_size: usize,
+    /// The most memory that the kernel may use.
+    size: usize,
+    window: usize,
+    shrink: Option<PendingShrink>,
+    round_trip: Duration,
+    meter: DemandMeter,
+    sampled_at: Instant,
+    reservation: Reservation,
+}
+
+/// The peer is offered less first, and the buffer follows. The kernel would otherwise drop data that is in flight.
+#[derive(Clone, Copy)]
+struct PendingShrink {
+    window: usize,
+    /// The total of received bytes at which the peer has used up the larger window.
+    old_window_end: u64,
+}
+
+/// Sets the buffer of a socket that is about to connect, or of the connections that a listener will accept.
+pub(crate) fn set_initial_receive_buffer(socket: impl AsFd, size: usize) {
+    // A buffer that is locked during the handshake gets a window scale with which it can never grow.
+    let unlock = || options::set_autotuning(&socket, SocketBuffer::Receive, true);
+    if let Err(error) = unlock().and_then(|()| set_size(&socket, size)).and_then(|()| unlock()) {
+        tracing::debug!(%error, "failed to set the initial receive buffer; leaving it to the kernel");
+    }
+}
+
+impl ReceiveBuffer {
+    pub(super) fn new(socket: &TcpStream, budget: &'static Budget, now: Instant) -> io::Result<Self> {
+        let round_trip = options::tcp_times(socket)?.min_round_trip;
+        let current = socket_recv_buffer_size(socket)?;
+        let size = current.min(MAX_INITIAL_SIZE);
+        match options::set_autotuning(socket, SocketBuffer::Receive, false) {
+            Ok(()) if size == current => {}
+            // Without `SO_BUF_LOCK`, a bound slows distant transfers. That is worthwhile only to avoid an OOM kill.
+            Err(error) if !memory::limit_includes_sockets() => return Err(error),
+            _ => set_size(socket, size)?,
+        }
+        Ok(Self {
+            initial_size: size,
+            size,
+            window: size / OVERHEAD_FACTOR,
+            shrink: None,
+            round_trip,
+            meter: DemandMeter::new(now, 0),
+            sampled_at: now,
+            reservation: budget.reservation(),
+        })
+    }
+
+    pub(super) fn has_reservation(&self) -> bool {
+        self.reservation.bytes() > 0
+    }
+
+    /// Adapts the buffer after `total` bytes were read. Returns after how many more bytes to call this again.
+    pub(super) fn resize(&mut self, socket: &TcpStream, now: Instant, total: u64) -> io::Result<usize> {
+        self.sampled_at = now;
+        let demand = self.meter.sample(now, total, self.round_trip);
+        let demand = demand.map(|window| (window * OVERHEAD_FACTOR).min(*KERNEL_MAX_SIZE));
+        let window = self.reservation.allowance(demand, self.initial_size) / OVERHEAD_FACTOR;
+        let shrunk_window = window.max(MIN_SHRUNK_WINDOW);
+        if window > self.window && (window >= self.window / 2 * 3 || is_kernel_max(window)) {
+            self.set_window(socket, window)?;
+        } else if let Some(shrink) = self.shrink {
+            if self.can_shrink(socket, shrink, total)? {
+                self.set_window(socket, shrink.window)?;
+            }
+        } else if shrunk_window < self.window / 2 && self.reservation.budget().is_contended() {
+            options::set_window_clamp(socket, shrunk_window / 2)?;
+            self.shrink =
+                Some(PendingShrink { window: shrunk_window, old_window_end: total + self.size as u64 });
+        }
+        self.update_reservation(socket)?;
+        Ok((self.window / 4).min(MIN_SHRUNK_WINDOW))
+    }
+
+    /// Shrinks an empty buffer that is not in use. If the peer later sends more than fits, it has to retransmit.
+    pub(super) fn reclaim_if_idle(&mut self, socket: &TcpStream, now: Instant) -> io::Result<()> {
+        if self.size > MAX_INITIAL_SIZE
+            && now >= self.sampled_at + IDLE_PERIOD
+            && ioctl_fionread(socket)? == 0
+        {
+            set_size(socket, MAX_INITIAL_SIZE)?;
+            (self.size, self.window, self.shrink) =
+                (MAX_INITIAL_SIZE, MAX_INITIAL_SIZE / OVERHEAD_FACTOR, None);
+            self.update_reservation(socket)?;
+        }
+        Ok(())
+    }
+
+    /// Returns `true` if the data in flight fits the smaller buffer, or if a backlog has stopped the peer.
+    fn can_shrink(&self, socket: &TcpStream, shrink: PendingShrink, total: u64) -> io::Result<bool> {
+        let unread = ioctl_fionread(socket)? as usize;
+        if unread < self.window / 2 {
+            return Ok(total >= shrink.old_window_end && unread <= shrink.window / 2);
+        }
+        Ok(options::tcp_times(socket)?.since_data_received > self.round_trip + KERNEL_TICK)
+    }
+
+    fn set_window(&mut self, socket: &TcpStream, window: usize) -> io::Result<()> {
+        if window < self.window {
+            set_size(socket, window)?;
+        }
+        let can_unlock = options::set_autotuning(socket, SocketBuffer::Receive, true).is_ok();
+        if can_unlock {
+            options::set_recv_low_water_mark(socket, window.try_into().unwrap_or(i32::MAX))?;
+            options::set_recv_low_water_mark(socket, 1)?;
+            // Only autotuning reaches the kernel's largest window.
+            options::set_autotuning(socket, SocketBuffer::Receive, is_kernel_max(window))?;
+        } else {
+            set_size(socket, window * OVERHEAD_FACTOR)?;
+        }
+        let is_autotuned = can_unlock && is_kernel_max(window);
+        self.size = socket_recv_buffer_size(socket)?.max(if is_autotuned { *KERNEL_MAX_SIZE } else { 0 });
+        (self.window, self.shrink) = (window, None);
+        options::set_window_clamp(socket, self.size)
+    }
+
+    fn update_reservation(&mut self, socket: &TcpStream) -> io::Result<()> {
+        // A buffer that has shrunk keeps its backlog until that is read.
+        let has_shrunk = self.initial_size + self.reservation.bytes() > self.size;
+        let unread = if has_shrunk { ioctl_fionread(socket)? as usize } else { 0 };
+        self.reservation.set(self.size.max(unread).saturating_sub(self.initial_size));
+        Ok(())
+    }
+}
+
+fn is_kernel_max(window: usize) -> bool {
+    window >= *KERNEL_MAX_SIZE / OVERHEAD_FACTOR
+}
+
+/// Sets and locks the buffer, up to twice `net.core.rmem_max`.
+fn set_size(socket: impl AsFd, size: usize) -> io::Result<()> {
+    Ok(set_socket_recv_buffer_size(socket, size / OVERHEAD_FACTOR)?)
+}

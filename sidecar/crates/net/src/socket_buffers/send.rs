@@ -1,0 +1,101 @@
+//! Sizes a TCP socket's send buffer.
+//!
+//! A slow reader leaves unsent bytes, which `TCP_NOTSENT_LOWAT` limits. Bytes in flight follow the congestion
+//! window, and are limited with `SO_SNDBUF` only while the budget cannot cover them.
+
+use std::{
+    io,
+    net::TcpStream,
+    time::{Duration, Instant},
+};
+
+use socket2::SockRef;
+
+use crate::{
+    memory::{Budget, Demand, DemandMeter, IDLE_PERIOD, MAX_INITIAL_SIZE, Reservation},
+    options::{self, SocketBuffer},
+};
+
+pub(super) struct SendBuffer {
+    initial_unsent_limit: usize,
+    unsent_limit: usize,
+    /// The value of `SO_SNDBUF`, unless the kernel tunes it.
+    locked_size: Option<usize>,
+    round_trip: Duration,
+    meter: DemandMeter,
+    sampled_at: Instant,
+    reservation: Reservation,
+}
+
+impl SendBuffer {
+    pub(super) fn new(socket: &TcpStream, budget: &'static Budget, now: Instant) -> io::Result<Self> {
+        Ok(Self {
+            // The kernel also fills its last segment, which takes up to 64 KiB more.
+            initial_unsent_limit: budget.initial_size() / 4,
+            unsent_limit: 0,
+            locked_size: None,
+            round_trip: options::tcp_times(socket)?.min_round_trip,
+            meter: DemandMeter::new(now, 0),
+            sampled_at: now,
+            reservation: budget.reservation(),
+        })
+    }
+
+    pub(super) fn has_reservation(&self) -> bool {
+        self.reservation.bytes() > 0
+    }
+
+    /// Adapts the buffer after `total` bytes were written. Returns after how many more bytes to call this again.
+    pub(super) fn resize(
+        &mut self,
+        socket: &TcpStream,
+        now: Instant,
+        total: u64,
+        max_unsent: usize,
+    ) -> io::Result<usize> {
+        self.sampled_at = now;
+        let Demand { needed, preferred } = self.meter.sample(now, total, self.round_trip);
+        // Unlike a receiver, a sender knows its rate without a round trip's delay.
+        let demand = Demand { needed: needed / 2, preferred: preferred.min(max_unsent) };
+        let size = self.reservation.allowance(demand, self.initial_unsent_limit);
+        let unsent_limit = size.min(preferred).max(self.initial_unsent_limit).min(max_unsent);
+        self.set_unsent_limit(socket, round_down(unsent_limit))?;
+        let max_size = size.max(MAX_INITIAL_SIZE);
+        self.set_locked_size(socket, demand.is_starved_by(max_size).then(|| round_down(max_size)))?;
+        self.reservation.set(size - self.initial_unsent_limit);
+        Ok(max_size / 2)
+    }
+
+    /// Reduces the reservation of a socket that is not in use to the bytes that it still holds.
+    pub(super) fn reclaim_if_idle(&mut self, socket: &TcpStream, now: Instant) -> io::Result<()> {
+        if self.has_reservation() && now >= self.sampled_at + IDLE_PERIOD {
+            self.set_unsent_limit(socket, self.unsent_limit.min(self.initial_unsent_limit))?;
+            self.reservation.set(options::unacked_bytes(socket)?.min(self.reservation.bytes()));
+        }
+        Ok(())
+    }
+
+    fn set_unsent_limit(&mut self, socket: &TcpStream, limit: usize) -> io::Result<()> {
+        if std::mem::replace(&mut self.unsent_limit, limit) != limit {
+            SockRef::from(socket).set_tcp_notsent_lowat(limit as u32)?;
+        }
+        Ok(())
+    }
+
+    fn set_locked_size(&mut self, socket: &TcpStream, size: Option<usize>) -> io::Result<()> {
+        // A kernel that cannot unlock the buffer would slow the connection for good.
+        if std::mem::replace(&mut self.locked_size, size) != size
+            && options::set_autotuning(socket, SocketBuffer::Send, true).is_ok()
+            && let Some(size) = size
+        {
+            // The kernel doubles the value.
+            SockRef::from(socket).set_send_buffer_size(size / 2)?;
+        }
+        Ok(())
+    }
+}
+
+/// Rounds to a power of two, so that a steady transfer does not keep changing its options.
+fn round_down(size: usize) -> usize {
+    1 << size.ilog2()
+}
