@@ -1912,7 +1912,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
-                          description: Stream receive window on client and backend
+                          description: Max stream receive window on client and backend
                             connections, from 64Ki to 1Gi. Defaults to `4Mi`.
                           maxLength: 24
                           maximum: 999999999

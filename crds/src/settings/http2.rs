@@ -45,8 +45,8 @@ pub struct Http2Settings {
     #[schemars(range(min = 1, max = MAX_CONCURRENT_STREAMS_LIMIT))]
     pub backend_max_concurrent_streams: Option<u32>,
 
-    /// Stream receive window on client and backend connections, from 64Ki to 1Gi. Uploads start with at most
-    /// 1Mi. The window shrinks while slow readers cause buffering. Defaults to `4Mi`.
+    /// Max stream receive window on client and backend connections, from 64Ki to 1Gi. A window starts with at
+    /// most 128Ki, and grows within the memory budget as its data is read. Defaults to `4Mi`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream_window: Option<ByteSize>,
 

@@ -9,11 +9,11 @@ use crds::{
     },
     units::ByteSize,
 };
-use sidecar_net::{self as net, mesh::Tunnel};
-
-/// Maximum initial flow-control window for an upload. It grows to `http2.streamWindow` if the backend keeps
-/// up. A small initial window saves memory and adds little latency, because clients are usually nearby.
-const MAX_INITIAL_UPLOAD_WINDOW: u32 = 1 << 20;
+use sidecar_net::{
+    self as net,
+    memory::MAX_INITIAL_SIZE,
+    mesh::{MAX_STREAM_WINDOW, Tunnel},
+};
 
 /// A snapshot of a listener's settings. A request uses the same snapshot from start to finish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +85,6 @@ impl From<&HttpListener> for ListenerSettings {
         let backend_http2 = backend_http2(&config.http2);
         let client_http2 = http2::Settings {
             max_streams: config.http2.max_concurrent_streams(),
-            initial_stream_window: backend_http2.max_stream_window.min(MAX_INITIAL_UPLOAD_WINDOW),
             keepalive: None,
             ..backend_http2
         };
@@ -116,18 +115,15 @@ impl ListenerSettings {
         self.fit_windows(self.backend_http2, tunnel)
     }
 
-    /// Raises the default windows if the peer is so distant that they would limit a stream's rate.
+    /// Lets the default windows grow as far as that of the tunnel which carries the connection.
     fn fit_windows(&self, settings: http2::Settings, tunnel: Option<&Tunnel>) -> http2::Settings {
-        match tunnel.and_then(Tunnel::shared_window) {
-            Some(window) if window > settings.max_stream_window && !self.has_configured_windows => {
-                http2::Settings {
-                    initial_stream_window: window,
-                    max_stream_window: window,
-                    connection_window: 2 * window,
-                    ..settings
-                }
-            }
-            _ => settings,
+        if tunnel.is_none() || self.has_configured_windows {
+            return settings;
+        }
+        http2::Settings {
+            max_stream_window: MAX_STREAM_WINDOW,
+            connection_window: 2 * MAX_STREAM_WINDOW,
+            ..settings
         }
     }
 }
@@ -136,7 +132,7 @@ fn backend_http2(config: &Http2Settings) -> http2::Settings {
     http2::Settings {
         max_streams: config.backend_max_concurrent_streams(),
         extended_connect: false,
-        initial_stream_window: config.stream_window(),
+        initial_stream_window: config.stream_window().min(MAX_INITIAL_SIZE as u32),
         max_stream_window: config.stream_window(),
         connection_window: config.connection_window(),
         keepalive: config

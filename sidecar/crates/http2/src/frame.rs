@@ -21,6 +21,9 @@ pub(crate) const PING: u8 = 6;
 pub(crate) const GOAWAY: u8 = 7;
 pub(crate) const WINDOW_UPDATE: u8 = 8;
 pub(crate) const CONTINUATION: u8 = 9;
+/// An extension between sidecars, which other peers ignore (RFC 9113, 5.5). It asks the peer to give up as many
+/// bytes of a stream's window as its 32-bit payload says. The reply has the ACK flag, and the bytes given up.
+pub(crate) const WINDOW_RETURN: u8 = 0xf5;
 
 pub(crate) const ACK: u8 = 0x1;
 pub(crate) const END_STREAM: u8 = 0x1;

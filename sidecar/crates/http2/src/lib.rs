@@ -22,7 +22,7 @@ mod names;
 mod streams;
 mod syntax;
 
-pub use connection::{Connection, HeaderWriter, Keepalive, MemoryPressure, PseudoHeaders, Settings};
+pub use connection::{Connection, HeaderWriter, Keepalive, PseudoHeaders, Settings};
 pub use error::{Error, PeerLimit, Reason};
 pub use event::{Event, ResetCause};
 pub use frame::PREFACE;

@@ -48,9 +48,12 @@ pub(crate) struct Stream {
     pub(crate) buffered_bytes: u32,
     /// Bytes that the caller has consumed, and that the next WINDOW_UPDATE will add back to the window.
     pub(crate) pending_window_increment: u32,
-    /// Bytes that the caller has consumed since the receive window last grew. Reset when the caller falls
-    /// behind.
-    pub(crate) bytes_consumed_since_window_growth: u32,
+    /// The growth that the caller wants. Consumed bytes are not returned to the peer while it has more.
+    pub(crate) target_window_growth: u32,
+    /// The peer was asked to return the growth, and the window has not been resized since.
+    pub(crate) is_window_reclaimed: bool,
+    /// The latest batch of output in which the stream went ahead of others, and with how many bytes.
+    pub(crate) prioritized: (u32, u32),
     pub(crate) opened_at: Micros,
     /// Body bytes still expected, if the length is known.
     pub(crate) remaining_content_length: Option<u64>,
@@ -88,7 +91,9 @@ impl Stream {
             unacked_bytes: 0,
             buffered_bytes: 0,
             pending_window_increment: 0,
-            bytes_consumed_since_window_growth: 0,
+            target_window_growth: 0,
+            is_window_reclaimed: false,
+            prioritized: (0, 0),
             opened_at: now,
             remaining_content_length: None,
             has_final_response: false,

@@ -30,6 +30,7 @@ pub mod proxy_protocol;
 pub mod remote;
 mod socket_buffers;
 mod stream;
+pub mod stream_window;
 mod tcp;
 pub mod tls;
 mod tls_session;

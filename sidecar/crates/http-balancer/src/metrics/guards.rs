@@ -87,9 +87,10 @@ impl ProtectiveLimit {
             }
             Self::UnsentBytes => ("UnsentBytes", "closed a connection whose peer does not read"),
             Self::BufferedBytes => ("BufferedBytes", "closed a connection whose peer ignores flow control"),
-            Self::SlowReaders => {
-                ("SlowReaders", "reduced HTTP/2 stream windows because slow readers hold too much data")
-            }
+            Self::SlowReaders => (
+                "SlowReaders",
+                "limited an HTTP/2 stream's window because other transfers hold the memory budget",
+            ),
             Self::PingTimeout => {
                 ("PingTimeout", "closed a connection that did not answer within http2.pingTimeout")
             }

@@ -50,7 +50,7 @@ const CONGESTION_THRESHOLD_BYTES: usize = 1 << 20;
 const MAX_UNSENT_BYTES: usize = 32 << 20;
 
 /// Written bytes are removed from the front of the output buffer once there are at least this many.
-const OUTPUT_COMPACTION_THRESHOLD_BYTES: usize = 256 * 1024;
+const OUTPUT_COMPACTION_THRESHOLD_BYTES: usize = 16 * 1024;
 
 /// Unused bytes at the start of the output buffer. Without them, data would be copied to just past a page boundary
 /// on its way into the buffer and into a TLS record, which makes `memcpy` 30 times slower on AMD Zen 3 and 4.
@@ -89,19 +89,16 @@ const MAX_HEADER_LIST_SIZE: u16 = 6;
 const ENABLE_CONNECT_PROTOCOL: u16 = 8;
 const NO_RFC7540_PRIORITIES: u16 = 9;
 
-/// The receive window of each stream, in bytes, under [`MemoryPressure::Critical`].
-const CRITICAL_MEMORY_PRESSURE_WINDOW: u32 = 16 * 1024;
-
-/// The largest size to which a stream's receive window may grow while stream windows are reduced to save
-/// memory.
-const MAX_STREAM_WINDOW_UNDER_PRESSURE: u32 = 256 * 1024;
-
 /// A stream's WINDOW_UPDATE is sent at the latest after this many bytes have been consumed. A distant peer
 /// cannot use the part of the window that is held back, which lowers its throughput.
 const MAX_PENDING_WINDOW_INCREMENT: u32 = 128 * 1024;
 
 /// Unsent bytes above which no more data is accepted from the caller.
-const DATA_BACKPRESSURE_THRESHOLD_BYTES: usize = 64 * 1024;
+const MAX_QUEUED_DATA_BYTES: usize = 64 * 1024;
+
+/// How much one stream, and all streams, may send ahead of their turn in one batch of output.
+const MAX_PRIORITIZED_STREAM_BYTES: usize = 4 * 1024;
+const MAX_PRIORITIZED_BYTES: usize = 32 * 1024;
 
 /// If a stream does not use its reserved send capacity within this time, the capacity goes to the next
 /// stream.
@@ -119,12 +116,11 @@ pub struct Settings {
     pub max_streams: u32,
     /// Enables the extended CONNECT method (RFC 8441).
     pub extended_connect: bool,
-    /// Initial receive window of a stream, unless under memory pressure. At least 65,535.
+    /// Initial receive window of a stream, unless the caller lowers it. At least 65,535.
     pub initial_stream_window: u32,
-    /// Maximum size to which a stream's receive window grows while the caller keeps up with its data.
+    /// Maximum size to which the caller may grow a stream's receive window.
     pub max_stream_window: u32,
-    /// Receive window of the connection. Stream windows are reduced when more than this many bytes are
-    /// buffered.
+    /// Receive window of the connection. It limits the bytes in flight, not the buffered ones.
     pub connection_window: u32,
     pub keepalive: Option<Keepalive>,
 }
@@ -170,16 +166,6 @@ enum ParsedFrame<'a> {
     Incomplete(usize),
 }
 
-/// The caller's overall memory pressure, independent of what this connection has buffered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum MemoryPressure {
-    None,
-    /// The receive window of every stream is reduced to the protocol default of 65,535 bytes.
-    High,
-    /// Stream windows are reduced to 16 KiB.
-    Critical,
-}
-
 #[derive(Debug)]
 struct RecvFlow {
     /// Bytes received since the last connection-level WINDOW_UPDATE.
@@ -188,12 +174,22 @@ struct RecvFlow {
     stream_window: u32,
     /// Total bytes, across all streams, that the caller has received but not yet consumed.
     buffered_bytes: u64,
-    /// Total bytes by which the streams' receive windows have grown. It never exceeds the connection window.
-    total_window_growth: u32,
-    are_stream_windows_reduced: bool,
-    /// The value of `buffered_bytes` when the stream windows were last reduced or restored.
+    /// Total bytes by which the streams' receive windows have grown.
+    total_window_growth: u64,
+    /// The value of `buffered_bytes` when the initial window last changed.
     buffered_bytes_at_last_window_resize: u64,
-    pressure: MemoryPressure,
+    /// The shortest time in which the peer has reacted to one of our frames.
+    min_round_trip: Option<Micros>,
+    round_trip_probe: Option<RoundTripProbe>,
+}
+
+/// Times a WINDOW_UPDATE until the first byte that the peer could not have sent without it. Unlike a PING, this
+/// cannot exceed a gRPC server's limits.
+#[derive(Debug)]
+struct RoundTripProbe {
+    stream: StreamId,
+    sent_at: Micros,
+    remaining_old_window: i64,
 }
 
 /// The pseudo-header fields of a request. Absent fields are empty.
@@ -220,6 +216,11 @@ pub struct HeaderWriter<'a> {
 #[derive(Debug)]
 struct SendFlow {
     window: i64,
+    max_queued_data: usize,
+    /// Counts how often the output was written completely.
+    batch: u32,
+    /// Bytes of the current batch that were sent ahead of their turn.
+    prioritized_bytes: usize,
     /// The streams that are waiting for send capacity, in order.
     queue: VecDeque<StreamId>,
     /// Number of streams that have send capacity reserved.
@@ -394,6 +395,11 @@ impl Connection {
         self.now = elapsed.as_secs() * SECOND + u64::from(elapsed.subsec_micros());
     }
 
+    /// Returns the time of the latest [tick](Self::tick).
+    pub fn now(&self) -> Instant {
+        self.created_at + Duration::from_micros(self.now)
+    }
+
     /// Returns the time at which the next timer expires.
     pub fn deadline(&self) -> Instant {
         self.created_at + Duration::from_micros(self.next_deadline)
@@ -430,6 +436,8 @@ impl Connection {
         if self.output_offset >= self.output.len() {
             self.output.truncate(OUTPUT_PADDING);
             self.output_offset = OUTPUT_PADDING;
+            self.send_flow.batch = self.send_flow.batch.wrapping_add(1);
+            self.send_flow.prioritized_bytes = 0;
             if self.streams.len() == 0 {
                 self.output.shrink_to(IDLE_OUTPUT_CAPACITY);
                 self.parser.release_idle_buffer();
@@ -858,6 +866,7 @@ impl Connection {
         match header.kind {
             frame::HEADERS => self.recv_headers(header, payload, head),
             frame::CONTINUATION => self.recv_continuation(header, payload, head),
+            frame::WINDOW_RETURN => self.recv_window_return(header, payload).map(|()| None),
             _ => self.recv_control_frame(header, payload),
         }
     }
@@ -894,7 +903,9 @@ fn peek_frame(bytes: &[u8]) -> Result<ParsedFrame<'_>, Error> {
     if header.length > MAX_PAYLOAD_LEN {
         return Err(Error::new(Reason::FRAME_SIZE_ERROR, "frame exceeds SETTINGS_MAX_FRAME_SIZE"));
     }
-    if header.kind == frame::DATA || header.kind > frame::CONTINUATION {
+    if header.kind == frame::DATA
+        || header.kind > frame::CONTINUATION && (header.kind, header.length) != (frame::WINDOW_RETURN, 4)
+    {
         return Ok(ParsedFrame::HeaderOnly(header));
     }
     match rest.get(..header.length) {
@@ -1147,11 +1158,6 @@ impl Connection {
         }
     }
 
-    /// Advertises a new SETTINGS_INITIAL_WINDOW_SIZE.
-    fn send_initial_window_size(&mut self) {
-        self.write_settings([(INITIAL_WINDOW_SIZE, self.recv_flow.stream_window)].into_iter());
-    }
-
     fn write_settings(&mut self, settings: impl Iterator<Item = (u16, u32)> + Clone) {
         frame::write_header(&mut self.output, settings.clone().count() * 6, frame::SETTINGS, 0, 0);
         for (id, value) in settings {
@@ -1233,6 +1239,8 @@ impl Connection {
             return Err(Error::new(Reason::FRAME_SIZE_ERROR, "invalid SETTINGS frame length"));
         }
         if is_ack {
+            // The first SETTINGS frame was sent at time zero.
+            self.recv_flow.record_round_trip(self.now);
             return Ok(());
         }
         // Apply only the last window size in the frame, because each change iterates over all streams.
@@ -1312,9 +1320,23 @@ impl RecvFlow {
             stream_window: settings.initial_stream_window,
             buffered_bytes: 0,
             total_window_growth: 0,
-            are_stream_windows_reduced: false,
             buffered_bytes_at_last_window_resize: 0,
-            pressure: MemoryPressure::None,
+            min_round_trip: None,
+            round_trip_probe: None,
+        }
+    }
+
+    fn record_round_trip(&mut self, time: Micros) {
+        self.min_round_trip = Some(self.min_round_trip.map_or(time, |min| min.min(time)));
+    }
+
+    fn advance_round_trip_probe(&mut self, stream: StreamId, length: u32, now: Micros) {
+        let Some(probe) = self.round_trip_probe.as_mut().filter(|probe| probe.stream == stream) else {
+            return;
+        };
+        probe.remaining_old_window -= i64::from(length);
+        if let Some(probe) = self.round_trip_probe.take_if(|probe| probe.remaining_old_window < 0) {
+            self.record_round_trip(now.saturating_sub(probe.sent_at));
         }
     }
 }
@@ -1324,8 +1346,7 @@ impl RecvFlow {
 /// A stream's window is replenished as the caller consumes its data. The connection window is replenished as
 /// soon as data arrives, so that a stalled stream cannot block the others.
 ///
-/// Streams start with a large window, which saves round trips. If too much data is buffered, a SETTINGS frame
-/// reduces the window of every stream until the backlog has drained.
+/// A stream's window is the connection's initial window plus its own growth. The caller chooses both.
 impl Connection {
     /// Handles a DATA frame header. Returns the receiving stream, `None` if the payload is to be discarded,
     /// or the reset event that the frame causes.
@@ -1363,6 +1384,7 @@ impl Connection {
             return Ok(Ok(None));
         }
         stream.unacked_bytes += length;
+        self.recv_flow.advance_round_trip_probe(id, length, self.now);
         // Enforce the stream's full window even if we have since reduced it, because the peer may have sent
         // this data before it saw the reduction.
         let reason = if stream.receive_ended {
@@ -1409,21 +1431,18 @@ impl Connection {
         })
     }
 
-    /// Adds `count` to the bytes that the caller has received but not yet consumed. If the total exceeds the
-    /// connection window, reduces the window of every stream. Fails if the peer keeps sending far more than
-    /// the reduced windows allow.
+    /// Adds `count` to the bytes that the caller has received but not yet consumed. Fails if the peer ignores a
+    /// lowered initial window.
     fn add_buffered_bytes(&mut self, count: usize) -> Result<(), Error> {
         self.recv_flow.buffered_bytes += count as u64;
-        let window = u64::from(self.settings.connection_window);
-        if self.recv_flow.buffered_bytes <= window {
+        // The peer may have sent this much before it saw the change.
+        let tolerance = 2 * u64::from(self.settings.connection_window);
+        if self.recv_flow.buffered_bytes <= tolerance {
             return Ok(());
         }
-        self.resize_stream_windows();
-        // The limit includes two extra connection windows. One covers data that the peer sent before it saw
-        // the reduced stream windows. The other covers streams whose windows had grown beyond the initial
-        // size.
-        let stream_windows = (self.streams.len() as u64 + 1) * u64::from(self.recv_flow.stream_window);
-        let limit = self.recv_flow.buffered_bytes_at_last_window_resize + 2 * window + stream_windows;
+        let stream_windows = self.streams.len() as u64 * u64::from(self.recv_flow.stream_window)
+            + self.recv_flow.total_window_growth;
+        let limit = self.recv_flow.buffered_bytes_at_last_window_resize + tolerance + stream_windows;
         if self.recv_flow.buffered_bytes > limit { Err(PeerLimit::BufferedBytes.into()) } else { Ok(()) }
     }
 
@@ -1435,53 +1454,102 @@ impl Connection {
         stream.buffered_bytes -= count;
         self.recv_flow.buffered_bytes -= u64::from(count);
         self.replenish_stream_window(id, count);
-        if self.recv_flow.are_stream_windows_reduced {
-            self.resize_stream_windows();
-        }
     }
 
     /// Removes a released stream's buffered bytes and window growth from the connection totals.
     fn release_stream_recv_accounting(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get(id) else { return };
         self.recv_flow.buffered_bytes -= u64::from(std::mem::take(&mut stream.buffered_bytes));
-        self.recv_flow.total_window_growth -= stream.recv_window_growth;
-        if self.recv_flow.are_stream_windows_reduced {
-            self.resize_stream_windows();
-        }
+        self.recv_flow.total_window_growth -= u64::from(stream.recv_window_growth);
+        self.recv_flow.round_trip_probe.take_if(|probe| probe.stream == id);
     }
 
-    /// Sets the memory pressure level. Stream windows stay reduced while there is any pressure.
-    pub fn set_memory_pressure(&mut self, pressure: MemoryPressure) {
-        if self.recv_flow.pressure != pressure {
-            self.recv_flow.pressure = pressure;
-            self.resize_stream_windows();
-        }
+    /// Returns an upper bound on the round-trip time without queues.
+    pub fn round_trip_time(&self) -> Duration {
+        Duration::from_micros(self.recv_flow.min_round_trip.unwrap_or(self.now))
     }
 
-    /// Reduces or restores the windows of all streams.
-    fn resize_stream_windows(&mut self) {
-        let window = u64::from(self.settings.connection_window);
-        let threshold = if self.recv_flow.are_stream_windows_reduced { window / 2 } else { window };
-        self.recv_flow.are_stream_windows_reduced =
-            self.recv_flow.pressure != MemoryPressure::None || self.recv_flow.buffered_bytes > threshold;
-        let size = match (self.recv_flow.pressure, self.recv_flow.are_stream_windows_reduced) {
-            (MemoryPressure::Critical, _) => CRITICAL_MEMORY_PRESSURE_WINDOW,
-            (_, true) => INITIAL_WINDOW,
-            (_, false) => self.settings.initial_stream_window,
-        };
+    pub fn initial_window(&self) -> u32 {
+        self.recv_flow.stream_window
+    }
+
+    pub fn max_stream_window(&self) -> u32 {
+        self.settings.max_stream_window
+    }
+
+    /// Changes the initial window, up to [`Settings::initial_stream_window`]. Streams keep their growth.
+    pub fn set_initial_window(&mut self, size: u32) {
+        let size = size.min(self.settings.initial_stream_window);
         if size == self.recv_flow.stream_window || self.error.is_some() {
             return;
         }
         self.recv_flow.stream_window = size;
         self.recv_flow.buffered_bytes_at_last_window_resize = self.recv_flow.buffered_bytes;
-        self.send_initial_window_size();
-        if self.recv_flow.are_stream_windows_reduced {
-            // WINDOW_UPDATE frames are normally held back until enough bytes have been consumed. Send them
-            // now, because the peer could otherwise use up the reduced window and stall.
-            for id in self.streams.ids() {
-                self.replenish_stream_window(id, 0);
-            }
+        self.write_settings([(INITIAL_WINDOW_SIZE, size)].into_iter());
+        // The increments that are held back may exceed a smaller window, which would stall the peer.
+        for id in self.streams.ids() {
+            self.replenish_stream_window(id, 0);
         }
+    }
+
+    /// Returns by how much a stream's window exceeds the initial window.
+    pub fn window_growth(&mut self, id: StreamId) -> u32 {
+        self.streams.get(id).map_or(0, |stream| stream.recv_window_growth)
+    }
+
+    /// Resizes a stream's window. It grows at once, but shrinks only as its data is consumed.
+    pub fn set_window_growth(&mut self, id: StreamId, growth: u32) {
+        let remaining_old_window = self.remaining_recv_window(id);
+        let Some(stream) = self.streams.get(id) else { return };
+        (stream.target_window_growth, stream.is_window_reclaimed) = (growth, false);
+        let increment = growth.saturating_sub(stream.recv_window_growth);
+        if increment == 0 || stream.is_reset || stream.receive_ended {
+            return;
+        }
+        stream.recv_window_growth = growth;
+        self.recv_flow.total_window_growth += u64::from(increment);
+        self.recv_flow.round_trip_probe.get_or_insert(RoundTripProbe {
+            stream: id,
+            sent_at: self.now,
+            remaining_old_window,
+        });
+        let consumed = std::mem::take(&mut stream.pending_window_increment);
+        stream.unacked_bytes -= consumed;
+        frame::write_u32_frame(&mut self.output, frame::WINDOW_UPDATE, id.wire_id(), increment + consumed);
+    }
+
+    /// Asks the peer to give up the unused growth of a stream's window. Only another sidecar does so.
+    pub fn reclaim_window(&mut self, id: StreamId) {
+        let Some(stream) = self.streams.get(id).filter(|stream| !stream.is_reset) else { return };
+        if stream.recv_window_growth > 0 && !std::mem::replace(&mut stream.is_window_reclaimed, true) {
+            stream.target_window_growth = 0;
+            frame::write_u32_frame(
+                &mut self.output,
+                frame::WINDOW_RETURN,
+                id.wire_id(),
+                stream.recv_window_growth,
+            );
+        }
+    }
+
+    fn recv_window_return(&mut self, header: FrameHeader, payload: &[u8]) -> Result<(), Error> {
+        self.check_control_frame_rate_limit()?;
+        let count = frame::parse_u32_payload(payload)?;
+        let Some(id) = self.streams.find(header.stream).filter(|_| header.stream != 0) else { return Ok(()) };
+        let Some(stream) = self.streams.get(id) else { return Ok(()) };
+        if header.has_flag(frame::ACK) {
+            // Returned bytes count as received and consumed, so the peer gets back any that are wanted again.
+            let window = self.settings.initial_stream_window + stream.recv_window_growth;
+            let count = count.min(window.saturating_sub(stream.unacked_bytes));
+            stream.unacked_bytes += count;
+            self.replenish_stream_window(id, count);
+        } else {
+            let count = stream.send_window.clamp(0, count.into());
+            stream.send_window -= count;
+            frame::write_header(&mut self.output, 4, frame::WINDOW_RETURN, frame::ACK, header.stream);
+            self.output.extend_from_slice(&(count as u32).to_be_bytes());
+        }
+        Ok(())
     }
 
     /// Adds `count` bytes to a stream's receive window. The WINDOW_UPDATE is only sent once enough bytes have
@@ -1489,33 +1557,22 @@ impl Connection {
     fn replenish_stream_window(&mut self, id: StreamId, count: u32) {
         let Some(stream) = self.streams.get(id) else { return };
         stream.pending_window_increment += count;
+        if stream.recv_window_growth > stream.target_window_growth {
+            let withheld =
+                stream.pending_window_increment.min(stream.recv_window_growth - stream.target_window_growth);
+            stream.pending_window_increment -= withheld;
+            stream.unacked_bytes -= withheld;
+            stream.recv_window_growth -= withheld;
+            self.recv_flow.total_window_growth -= u64::from(withheld);
+        }
         let window = self.recv_flow.stream_window + stream.recv_window_growth;
         let fraction = if window > 2 * INITIAL_WINDOW { window / 4 } else { window / 2 };
         let threshold = fraction.min(MAX_PENDING_WINDOW_INCREMENT);
         if stream.pending_window_increment < threshold || stream.is_reset || stream.receive_ended {
             return;
         }
-        let mut increment = std::mem::take(&mut stream.pending_window_increment);
+        let increment = std::mem::take(&mut stream.pending_window_increment);
         stream.unacked_bytes -= increment;
-        // Double the window each time the caller consumes a full window without falling behind.
-        stream.bytes_consumed_since_window_growth = if count > 0 && stream.buffered_bytes < window / 2 {
-            stream.bytes_consumed_since_window_growth.saturating_add(increment)
-        } else {
-            0
-        };
-        if stream.bytes_consumed_since_window_growth >= window {
-            let Settings { max_stream_window, connection_window, .. } = self.settings;
-            let (max_window, max_growth) = match self.recv_flow.are_stream_windows_reduced {
-                true => (max_stream_window.min(MAX_STREAM_WINDOW_UNDER_PRESSURE), connection_window / 8),
-                false => (max_stream_window, connection_window),
-            };
-            let available = max_growth.saturating_sub(self.recv_flow.total_window_growth);
-            let growth = max_window.saturating_sub(window).min(window).min(available);
-            stream.bytes_consumed_since_window_growth = 0;
-            stream.recv_window_growth += growth;
-            self.recv_flow.total_window_growth += growth;
-            increment += growth;
-        }
         frame::write_u32_frame(&mut self.output, frame::WINDOW_UPDATE, id.wire_id(), increment);
     }
 }
@@ -1670,6 +1727,9 @@ impl SendFlow {
     fn new() -> Self {
         Self {
             window: i64::from(INITIAL_WINDOW),
+            max_queued_data: MAX_QUEUED_DATA_BYTES,
+            batch: 0,
+            prioritized_bytes: 0,
             queue: VecDeque::new(),
             streams_with_reserved_capacity: 0,
             reserved_bytes: 0,
@@ -1736,6 +1796,35 @@ impl Connection {
         count
     }
 
+    /// Like [`Self::send_data`], but a stream that has sent little does not wait for its turn.
+    pub fn send_prioritized_data(&mut self, id: StreamId, data: &[u8]) -> usize {
+        let flow = &mut self.send_flow;
+        if let Some(stream) = self.streams.get(id)
+            && stream.send_state == SendState::Idle
+            && !(stream.is_reset || stream.send_ended)
+        {
+            let (batch, earlier_bytes) = stream.prioritized;
+            let stream_bytes = data.len() + if batch == flow.batch { earlier_bytes as usize } else { 0 };
+            if stream_bytes <= MAX_PRIORITIZED_STREAM_BYTES
+                && flow.prioritized_bytes < MAX_PRIORITIZED_BYTES
+                && data.len() as i64 <= stream.send_window.min(flow.window)
+            {
+                stream.prioritized = (flow.batch, stream_bytes as u32);
+                flow.prioritized_bytes += FRAME_HEADER_LEN + data.len();
+                self.write_data(id, data, false);
+                return data.len();
+            }
+        }
+        self.send_data(id, data, false)
+    }
+
+    /// Sets how much output may wait before streams have to. Prioritized data does not count.
+    pub fn set_max_queued_data(&mut self, bytes: usize) {
+        self.has_pending_events |=
+            bytes > self.send_flow.max_queued_data && self.send_flow.has_queued_streams();
+        self.send_flow.max_queued_data = bytes;
+    }
+
     fn write_data(&mut self, id: StreamId, data: &[u8], end: bool) {
         let Some(stream) = self.streams.get(id) else { return };
         stream.send_window -= data.len() as i64;
@@ -1751,7 +1840,7 @@ impl Connection {
 
     /// Returns how many data bytes fit in both the output buffer and the connection window.
     fn send_capacity(&self) -> usize {
-        DATA_BACKPRESSURE_THRESHOLD_BYTES
+        (self.send_flow.max_queued_data + self.send_flow.prioritized_bytes)
             .saturating_sub(self.unsent_len())
             .min(self.send_flow.window as usize)
     }

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use http2::{Connection, Event, MemoryPressure, PeerLimit, Reason, Settings, StreamId};
+use http2::{Connection, Event, PeerLimit, Reason, Settings, StreamId};
 
 use crate::support::frames::*;
+
+const WINDOW_RETURN: u8 = 0xf5;
 
 const LARGE_WINDOWS: Settings = Settings {
     initial_stream_window: 1 << 20,
@@ -72,23 +74,75 @@ fn send_mebibyte(harness: &mut Harness, stream: StreamId) -> Result<(), http2::E
 }
 
 #[test]
-fn stream_windows_grow_within_connection_window() {
+fn window_grows_at_once_and_shrinks_as_data_is_consumed() {
     let mut harness = Harness::server_with(LARGE_WINDOWS);
-    let streams = open_streams(&mut harness, [1, 3, 5, 7].into_iter());
-    let grow = |harness: &mut Harness, stream: StreamId| {
-        for _ in 0..640 {
-            harness.feed(&frame(DATA, 0, stream.wire_id(), &[0; 16_384])).unwrap();
-            harness.connection.release_capacity(stream, 16_384);
-        }
+    let stream = open_streams(&mut harness, [1].into_iter())[0];
+    harness.connection.set_window_growth(stream, 2 << 20);
+    harness.connection.set_window_growth(stream, 0);
+    (0..3).for_each(|_| send_mebibyte(&mut harness, stream).unwrap());
+    assert_eq!((harness.last_reset(), take_window_increments(&mut harness, 1)), (None, 2 << 20));
+    for expected in [(1 << 20, 0), (0, 0), (0, 1 << 20)] {
+        harness.connection.release_capacity(stream, 1 << 20);
         harness.collect_output();
-        // Part of the window has not been returned yet.
-        take_window_increments(harness, stream.wire_id()).saturating_sub(640 * 16_384).div_ceil(1 << 20)
-    };
-    assert_eq!(grow(&mut harness, streams[0]), 3);
-    assert_eq!(grow(&mut harness, streams[1]), 1);
-    assert_eq!(grow(&mut harness, streams[2]), 0);
-    harness.connection.release_stream(streams[0], Reason::CANCEL);
-    assert_eq!(grow(&mut harness, streams[3]), 3);
+        assert_eq!(
+            (harness.connection.window_growth(stream), take_window_increments(&mut harness, 1)),
+            expected
+        );
+    }
+    send_mebibyte(&mut harness, stream).unwrap();
+    harness.feed(&frame(DATA, 0, 1, &[0])).unwrap();
+    assert_eq!(harness.last_reset(), Some((1, Reason::FLOW_CONTROL_ERROR)));
+}
+
+#[test]
+fn reclaimed_window_is_free_only_once_peer_returns_it() {
+    for wanted_again in [0, 1 << 20] {
+        let mut harness = Harness::server_with(LARGE_WINDOWS);
+        let stream = open_streams(&mut harness, [1].into_iter())[0];
+        harness.connection.set_window_growth(stream, 2 << 20);
+        (0..2).for_each(|_| harness.connection.reclaim_window(stream));
+        harness.collect_output();
+        assert_eq!(harness.sent_frames.drain(..).filter(|sent| sent.0 == WINDOW_RETURN).count(), 1);
+        assert_eq!(harness.connection.window_growth(stream), 2 << 20);
+        harness.connection.set_window_growth(stream, wanted_again);
+        harness.feed(&frame(WINDOW_RETURN, 1, 1, &(2u32 << 20).to_be_bytes())).unwrap();
+        assert_eq!(harness.connection.window_growth(stream), wanted_again);
+        assert_eq!(take_window_increments(&mut harness, 1), wanted_again);
+    }
+}
+
+#[test]
+fn sender_returns_only_unused_window() {
+    let mut harness = Harness::server();
+    let stream = open_streams(&mut harness, [1].into_iter())[0];
+    harness.connection.send_data(stream, &[0; 535], false);
+    harness.feed(&value(WINDOW_RETURN, 1, u32::MAX)).unwrap();
+    assert_eq!(harness.sent_frames.pop(), Some((WINDOW_RETURN, 1, 1, 65_000u32.to_be_bytes().to_vec())));
+    assert_eq!(harness.connection.send_prioritized_data(stream, &[0]), 0);
+}
+
+#[test]
+fn window_update_corrects_round_trip_of_slow_handshake() {
+    let mut harness = Harness::server_with(LARGE_WINDOWS);
+    harness.advance_clock(Duration::from_millis(500));
+    harness.feed(&frame(SETTINGS, 1, 0, &[])).unwrap();
+    let stream = open_streams(&mut harness, [1].into_iter())[0];
+    harness.connection.set_window_growth(stream, 1 << 20);
+    send_mebibyte(&mut harness, stream).unwrap();
+    assert!(harness.connection.round_trip_time() >= Duration::from_millis(500));
+    harness.advance_clock(Duration::from_millis(20));
+    send_mebibyte(&mut harness, stream).unwrap();
+    assert_eq!(harness.connection.round_trip_time(), Duration::from_millis(20));
+}
+
+#[test]
+fn small_message_goes_ahead_of_queued_streams() {
+    let (mut harness, streams) = congested_server(4);
+    harness.connection.set_max_queued_data(0);
+    let light = open_streams(&mut harness, [9].into_iter())[0];
+    assert_eq!(harness.connection.send_prioritized_data(streams[0], &[0]), 0);
+    let sent: usize = (0..10).map(|_| harness.connection.send_prioritized_data(light, &[0; 1000])).sum();
+    assert_eq!(sent, 4000, "a stream that keeps sending should wait for its turn");
 }
 
 #[test]
@@ -112,55 +166,34 @@ fn distant_sender_can_use_nearly_whole_window_per_round_trip() {
 }
 
 #[test]
-fn backlog_reduces_stream_windows_until_consumed() {
+fn backlog_leaves_other_windows_alone() {
     let mut harness = Harness::server_with(LARGE_WINDOWS);
-    let streams = open_streams(&mut harness, (0..6).map(|index| 2 * index + 1));
-    harness.feed(&frame(DATA, 0, 11, &[0; 10_000]).repeat(10)).unwrap();
-    harness.connection.release_capacity(streams[5], 100_000);
-    for stream in &streams[..4] {
-        send_mebibyte(&mut harness, *stream).unwrap();
+    for stream in open_streams(&mut harness, (0..24).map(|index| 2 * index + 1)) {
+        send_mebibyte(&mut harness, stream).unwrap();
     }
-    assert_eq!(
-        (take_advertised_windows(&mut harness), take_window_increments(&mut harness, 11)),
-        (vec![], 0)
-    );
-    send_mebibyte(&mut harness, streams[4]).unwrap();
-    assert_eq!(take_advertised_windows(&mut harness), [65_535]);
-    assert_eq!(
-        take_window_increments(&mut harness, 11),
-        100_000,
-        "pending credit should be flushed, or the stream would block forever"
-    );
-    assert_eq!(harness.last_reset(), None, "in-flight data should be accepted");
-    for stream in &streams[..3] {
-        assert_eq!(take_advertised_windows(&mut harness), []);
-        harness.connection.release_stream(*stream, Reason::CANCEL);
-        harness.collect_output();
-    }
-    assert_eq!(take_advertised_windows(&mut harness), [1 << 20]);
+    assert_eq!((take_advertised_windows(&mut harness), harness.last_reset()), (vec![], None));
 }
 
 #[test]
-fn memory_pressure_reduces_stream_windows() {
+fn lowered_initial_window_stalls_no_stream() {
     let mut harness = Harness::server_with(LARGE_WINDOWS);
-    for (pressure, expected) in [
-        (MemoryPressure::High, vec![65_535]),
-        (MemoryPressure::Critical, vec![16_384]),
-        (MemoryPressure::Critical, vec![]),
-        (MemoryPressure::None, vec![1 << 20]),
-    ] {
-        harness.connection.set_memory_pressure(pressure);
-        harness.collect_output();
-        assert_eq!(take_advertised_windows(&mut harness), expected);
-    }
+    let streams = open_streams(&mut harness, [1, 3].into_iter());
+    harness.feed(&frame(DATA, 0, 3, &[0; 10_000]).repeat(10)).unwrap();
+    harness.connection.release_capacity(streams[1], 100_000);
+    (0..2).for_each(|_| harness.connection.set_initial_window(16_384));
+    send_mebibyte(&mut harness, streams[0]).unwrap();
+    assert_eq!(take_advertised_windows(&mut harness), [16_384]);
+    assert_eq!(take_window_increments(&mut harness, 3), 100_000, "pending credit should be flushed");
+    assert_eq!(harness.last_reset(), None, "in-flight data should be accepted");
 }
 
 #[test]
 fn ignoring_window_reduction_closes_connection() {
     let mut harness = Harness::server_with(LARGE_WINDOWS);
     let streams = open_streams(&mut harness, (0..20).map(|index| 2 * index + 1));
+    harness.connection.set_initial_window(65_535);
     let mut results = streams.iter().map(|stream| send_mebibyte(&mut harness, *stream));
-    assert!(results.by_ref().take(13).all(|result| result.is_ok()));
+    assert!(results.by_ref().take(9).all(|result| result.is_ok()));
     assert_eq!(results.next().unwrap().unwrap_err().limit, Some(PeerLimit::BufferedBytes));
 }
 

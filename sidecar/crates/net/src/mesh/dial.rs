@@ -171,10 +171,9 @@ impl Dialer {
         Keepalive::default().enable(&socket)?;
         let credentials = self.identity.current();
         let connector = TlsConnector::from(self.tls_config(request, port)?);
-        let started = Instant::now();
         let stream =
             connector.connect(ServerName::from(request.ip), socket).await.map_err(explain_handshake_error)?;
-        let handshake = Handshake::new(stream.get_ref().1, credentials, started.elapsed())?;
+        let handshake = Handshake::new(stream.get_ref().1, credentials)?;
         self.tunnels.count_handshake();
         if stream.get_ref().1.alpn_protocol() == Some(SHARED_ALPN) {
             let (socket, tls) = stream.into_inner();

@@ -42,8 +42,8 @@ pub use peer::{TunnelPeer, TunnelRoute, is_denial};
 pub use plaintext::PlaintextConnection;
 pub use plan::TunnelTarget;
 pub use server::{AcceptedTunnel, InboundTunnel, TunnelRequest, TunnelServer};
-pub use shared::TunnelSet;
 pub(crate) use shared::TunnelStream;
+pub use shared::{MAX_STREAM_WINDOW, TunnelSet};
 pub use tunnel::Tunnel;
 
 /// The ALPN protocol of a dedicated tunnel to the sidecar's port. ALPN keeps tunnels apart from listeners that use

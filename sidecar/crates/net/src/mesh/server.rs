@@ -6,10 +6,7 @@ use crds::{
     config::MeshAccess,
     mesh::{Direction, EdgeKey, EdgeProtocol, EdgeTransport},
 };
-use tokio::{
-    io::AsyncWriteExt,
-    time::{Instant, timeout},
-};
+use tokio::{io::AsyncWriteExt, time::timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
@@ -141,10 +138,9 @@ impl TunnelServer {
         let credentials = self.identity.current();
         let tls = if is_redirected { &self.same_port_tls } else { &self.tls };
         let acceptor = TlsAcceptor::from(tls.server_config().map_err(io::Error::other)?);
-        let started = Instant::now();
         let stream = acceptor.accept(socket).await.map_err(explain_handshake_error)?;
         let (_, tls) = stream.get_ref();
-        let handshake = Handshake::new(tls, credentials, started.elapsed())?;
+        let handshake = Handshake::new(tls, credentials)?;
         self.tunnels.count_handshake();
         let identity =
             Arc::new(CallerIdentity::new(&handshake.peer, tls.peer_certificates().unwrap_or_default()));

@@ -43,11 +43,6 @@ impl Tunnel {
         self.caller.as_ref()
     }
 
-    /// Returns the flow-control window that suits the peer's distance, if the tunnel is shared.
-    pub fn shared_window(&self) -> Option<u32> {
-        self.as_shared().map(TunnelStream::window)
-    }
-
     /// Returns `true` if the tunnel is shared and only waits for its connections to end.
     pub fn is_retired(&self) -> bool {
         self.as_shared().is_some_and(TunnelStream::is_tunnel_retired)

@@ -11,7 +11,11 @@ use std::{
 
 use http2::{Connection, DecodedHead, Event, Reason, ResetCause, StreamId};
 use sidecar_http_types::message::Trailers;
-use sidecar_net::data_queue::{DataQueue, update_memory_pressure};
+use sidecar_net::{
+    data_queue::DataQueue,
+    memory::BUDGET,
+    stream_window::{InitialWindow, StreamWindow},
+};
 use tokio::{io::ReadBuf, time::Instant};
 
 use super::{error::reset_to_io_error, fields};
@@ -23,6 +27,10 @@ const MAX_POOLED_HEADS: usize = 64;
 /// Maximum number of queued interim responses per stream. Further ones are dropped.
 const MAX_QUEUED_INTERIM_RESPONSES: usize = 16;
 
+/// The size of a full DATA frame, and how many may wait for the socket.
+const FULL_FRAME_BYTES: usize = 16 * 1024;
+const MAX_QUEUED_FRAMES: usize = 4;
+
 thread_local! {
     static DECODED_HEAD_POOL: RefCell<Vec<DecodedHead>> = const { RefCell::new(Vec::new()) };
 }
@@ -32,6 +40,7 @@ thread_local! {
 pub(crate) struct Http2Session {
     pub(crate) connection: Connection,
     slots: Vec<StreamRecvState>,
+    initial_window: InitialWindow,
     /// The buffer that the next head is decoded into.
     head: DecodedHead,
     /// Waker of the connection's task, set while the task is idle.
@@ -52,6 +61,7 @@ struct StreamRecvState {
     /// Received heads, each with its END_STREAM flag.
     heads: VecDeque<(DecodedHead, bool)>,
     data: DataQueue,
+    window: StreamWindow,
     trailers: Option<io::Result<Trailers>>,
     end_stream: bool,
     reset: Option<(Reason, ResetCause)>,
@@ -68,6 +78,7 @@ impl Http2Session {
         Self {
             connection,
             slots: Vec::new(),
+            initial_window: InitialWindow::default(),
             head,
             writer_waker: None,
             stream_error_count: 0,
@@ -77,13 +88,17 @@ impl Http2Session {
         }
     }
 
-    /// Updates the connection's clock and memory pressure. Called each time its task is polled.
+    /// Updates the connection's clock and buffer sizes. Called each time its task is polled.
     pub(crate) fn begin_poll(&mut self, now: Instant) -> Result<(), http2::Error> {
-        let (pressure, has_risen) = update_memory_pressure();
-        if has_risen {
-            self.limit_violations.report(ProtectiveLimit::SlowReaders, &self.peer);
-        }
-        self.connection.set_memory_pressure(pressure);
+        self.initial_window.update(&mut self.connection);
+        // The output buffer keeps its size while a slow peer stalls, which adds up over many connections.
+        let has_room = BUDGET.reserved() < BUDGET.capacity() / 2;
+        let frames = if has_room {
+            MAX_QUEUED_FRAMES
+        } else {
+            self.connection.active_stream_count().clamp(1, MAX_QUEUED_FRAMES)
+        };
+        self.connection.set_max_queued_data(frames * FULL_FRAME_BYTES);
         self.connection.tick(now.into_std())
     }
 
@@ -194,7 +209,9 @@ impl Http2Session {
         let state = &mut self.slots[stream.slot()];
         if !state.data.is_empty() {
             let count = state.data.read(buffer);
-            self.connection.release_capacity(stream, count);
+            if state.window.release(&mut self.connection, stream, count) {
+                self.limit_violations.report(ProtectiveLimit::SlowReaders, &self.peer);
+            }
             self.wake_writer();
             return Poll::Ready(Ok(()));
         }
@@ -295,7 +312,9 @@ impl Http2Session {
     /// Releases a stream. Unless both sides have ended it, it is reset with `reason`.
     pub(super) fn close_stream(&mut self, stream: StreamId, reason: Reason) {
         self.connection.release_stream(stream, reason);
-        self.slots[stream.slot()].data.clear();
+        let state = &mut self.slots[stream.slot()];
+        state.data.clear();
+        state.window = StreamWindow::default();
         self.wake_writer();
     }
 

@@ -15,17 +15,18 @@ use parking_lot::Mutex;
 use rustls::Connection;
 use socket2::SockRef;
 
-use super::{Handshake, SharedTunnel, TunnelSet, TunnelStream, session::Session, set::wait_until_delivered};
+use super::{
+    Handshake, SharedTunnel, TunnelSet, TunnelStream, send_queue::SendQueue, session::Session,
+    set::wait_until_delivered,
+};
 use crate::{
     AsyncTcpStream, DeadlineTimer,
     buffer::{Buffer, LARGE_BUFFER_SIZE, SMALL_BUFFER_SIZE},
-    data_queue::memory_pressure,
     mesh::TunnelHeader,
+    stream_window::InitialWindow,
     tls::explain_session_error,
 };
 
-/// Limits the unsent data in the kernel, behind which the next message of every other stream has to wait.
-const MAX_UNSENT_BYTES: u32 = 128 * 1024;
 /// Keepalive probes pause while any stream's data is unacknowledged, so this timeout has to take their place.
 const USER_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -42,6 +43,8 @@ struct SessionIo {
     timer: DeadlineTimer,
     /// Small until a read has filled it, so that light traffic never needs a large buffer.
     read_size: usize,
+    send_queue: SendQueue,
+    initial_window: InitialWindow,
 }
 
 /// Lets rustls write to the socket.
@@ -54,12 +57,10 @@ impl TunnelDriver {
         handshake: Handshake,
         set: &TunnelSet,
     ) -> io::Result<Box<Self>> {
-        // Some sandboxes lack this option, which only improves latency.
-        let _ = SockRef::from(&socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
         SockRef::from(&socket).set_tcp_user_timeout(Some(USER_TIMEOUT))?;
         // The session limits its own output, and rustls gets more only when it has sent everything.
         tls.set_buffer_limit(None);
-        let mut session = Session::new(matches!(tls, Connection::Server(_)), handshake.stream_window());
+        let mut session = Session::new(matches!(tls, Connection::Server(_)));
         let timer = DeadlineTimer::new(Duration::ZERO);
         let mut io = SessionIo {
             tls,
@@ -67,6 +68,8 @@ impl TunnelDriver {
             opened: Vec::new(),
             timer,
             read_size: SMALL_BUFFER_SIZE,
+            send_queue: SendQueue::new(&socket),
+            initial_window: InitialWindow::default(),
         };
         // The first frames may have arrived with the handshake.
         io.decrypt(&mut session)?;
@@ -116,13 +119,16 @@ impl SessionIo {
         session: &mut Session,
     ) -> Poll<io::Result<()>> {
         session.quiet_sweeps = 0;
-        session.http2.tick(Instant::now()).map_err(io::Error::other)?;
+        let now = Instant::now();
+        session.http2.tick(now).map_err(io::Error::other)?;
         if self.poll_receive(context, socket, session)?.is_ready() {
             // Let the streams take their data before reading more.
             context.waker().wake_by_ref();
         }
-        session.http2.set_memory_pressure(memory_pressure());
+        self.initial_window.update(&mut session.http2);
         session.is_write_blocked = self.poll_send(context, socket, session)?.is_pending();
+        let batch_size = self.send_queue.next_batch_size(context, socket, session.is_write_blocked, now);
+        session.http2.set_max_queued_data(batch_size);
         if session.http2.has_pending_events() {
             session.receive(&[], &mut self.head, &mut self.opened)?;
         }
@@ -198,6 +204,7 @@ impl SessionIo {
                 return Poll::Ready(Ok(()));
             }
             self.tls.writer().write_all(output)?;
+            self.send_queue.record_write(output.len());
             session.http2.consume_output(output.len());
         }
     }

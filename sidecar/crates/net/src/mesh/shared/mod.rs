@@ -5,6 +5,7 @@
 //! [sweep](TunnelSet::sweep).
 
 mod driver;
+mod send_queue;
 mod session;
 mod set;
 mod stream;
@@ -18,8 +19,8 @@ use x509_parser::parse_x509_certificate;
 
 pub(super) use self::driver::TunnelDriver;
 use self::session::Session;
-pub use self::set::TunnelSet;
 pub(crate) use self::stream::TunnelStream;
+pub use self::{session::MAX_STREAM_WINDOW, set::TunnelSet};
 use crate::{
     AsyncTcpStream, options,
     tls::{Account, IdentityCredentials, WorkloadIdentity},
@@ -42,8 +43,6 @@ pub(super) struct Handshake {
     peer_expiry: i64,
     /// The certificate and the CAs that this sidecar had before the handshake.
     credentials: Option<Arc<IdentityCredentials>>,
-    /// An upper bound on the round-trip time.
-    duration: Duration,
 }
 
 impl SharedTunnel {
@@ -69,14 +68,10 @@ impl SharedTunnel {
 }
 
 impl Handshake {
-    pub(super) fn new(
-        tls: &CommonState,
-        credentials: Option<Arc<IdentityCredentials>>,
-        duration: Duration,
-    ) -> io::Result<Self> {
+    pub(super) fn new(tls: &CommonState, credentials: Option<Arc<IdentityCredentials>>) -> io::Result<Self> {
         let parse = |leaf: &CertificateDer<'_>| {
             let peer_expiry = parse_x509_certificate(leaf).ok()?.1.validity().not_after.timestamp();
-            Some(Self { peer: Account::from_certificate(leaf)?, peer_expiry, credentials, duration })
+            Some(Self { peer: Account::from_certificate(leaf)?, peer_expiry, credentials })
         };
         let leaf = tls.alpn_protocol().and(tls.peer_certificates()).and_then(<[_]>::first);
         leaf.and_then(parse).ok_or_else(|| {
@@ -91,11 +86,5 @@ impl Handshake {
         };
         now() <= self.peer_expiry
             && self.credentials.as_ref().zip(identity.current()).is_some_and(is_unchanged)
-    }
-
-    /// Returns a flow-control window that lets one stream fill a gigabit link to the peer.
-    fn stream_window(&self) -> u32 {
-        const BYTES_PER_MICROSECOND: u128 = 125;
-        (self.duration.as_micros() * BYTES_PER_MICROSECOND).clamp(1 << 20, 12 << 20) as u32
     }
 }

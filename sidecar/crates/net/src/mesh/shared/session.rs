@@ -3,18 +3,16 @@
 use std::{io, task::Waker, time::Instant};
 
 use http2::{Connection, DecodedHead, Event, Reason, Settings, StreamId};
+use tokio::io::ReadBuf;
 
 use crate::{
-    data_queue::DataQueue,
-    memory::{self, MemoryLevel},
-    mesh::TunnelHeader,
+    data_queue::DataQueue, memory::MAX_INITIAL_SIZE, mesh::TunnelHeader, stream_window::StreamWindow,
 };
 
 /// Beyond this, the client opens another tunnel.
 const MAX_STREAMS: u32 = 16_384;
-const MIN_CONNECTION_WINDOW: u32 = 8 << 20;
-/// When memory is critical, a stream is reset rather than buffer more than this.
-const MAX_CRITICAL_BACKLOG: usize = 256 * 1024;
+/// Lets one stream fill a gigabit link to a peer that is 100 ms away.
+pub const MAX_STREAM_WINDOW: u32 = 12 << 20;
 
 pub(super) struct Session {
     pub(super) http2: Connection,
@@ -36,6 +34,7 @@ pub(super) struct Session {
 #[derive(Default)]
 pub(super) struct StreamState {
     pub(super) received: DataQueue,
+    window: StreamWindow,
     /// The status of the response, on the client's side.
     pub(super) status: Option<u16>,
     /// Whether the peer has sent all of its data.
@@ -48,12 +47,11 @@ pub(super) struct StreamState {
 }
 
 impl Session {
-    pub(super) fn new(is_server: bool, stream_window: u32) -> Self {
-        // The window does not grow, because only the initial window can be taken back when memory is short.
+    pub(super) fn new(is_server: bool) -> Self {
         let settings = Settings {
-            initial_stream_window: stream_window,
-            max_stream_window: stream_window,
-            connection_window: MIN_CONNECTION_WINDOW.max(2 * stream_window),
+            initial_stream_window: MAX_INITIAL_SIZE as u32,
+            max_stream_window: MAX_STREAM_WINDOW,
+            connection_window: 2 * MAX_STREAM_WINDOW,
             ..Settings::with_max_streams(MAX_STREAMS)
         };
         let new_connection = if is_server { Connection::server } else { Connection::eager_client };
@@ -74,6 +72,15 @@ impl Session {
             self.streams.resize_with(id.slot() + 1, StreamState::default);
         }
         &mut self.streams[id.slot()]
+    }
+
+    /// Moves a stream's received data into `buffer`, and lets the peer send more.
+    pub(super) fn read(&mut self, id: StreamId, buffer: &mut ReadBuf<'_>) {
+        let state = &mut self.streams[id.slot()];
+        state.window.release(&mut self.http2, id, state.received.read(buffer));
+        if !self.http2.output().is_empty() {
+            self.wake_driver();
+        }
     }
 
     pub(super) fn can_open_stream(&self) -> bool {
@@ -143,6 +150,15 @@ impl Session {
         }
     }
 
+    pub(super) fn reclaim_idle_windows(&mut self, now: Instant) {
+        for stream in &mut self.streams {
+            stream.window.reclaim_if_idle(&mut self.http2, now);
+        }
+        if !self.http2.output().is_empty() {
+            self.wake_driver();
+        }
+    }
+
     pub(super) fn wake_driver(&mut self) {
         wake(&mut self.driver);
     }
@@ -165,11 +181,6 @@ impl Session {
 
 impl StreamState {
     fn push(&mut self, data: &[u8], is_last: bool) {
-        if self.received.capacity() > MAX_CRITICAL_BACKLOG && memory::level() == MemoryLevel::Critical {
-            memory::record_rejection();
-            self.received.clear();
-            self.mark_reset(Reason::ENHANCE_YOUR_CALM);
-        }
         if self.reset.is_some() {
             return;
         }
@@ -178,7 +189,7 @@ impl StreamState {
         wake(&mut self.reader);
     }
 
-    fn mark_reset(&mut self, reason: Reason) {
+    pub(super) fn mark_reset(&mut self, reason: Reason) {
         self.reset.get_or_insert(reason);
         wake(&mut self.reader);
         wake(&mut self.writer);

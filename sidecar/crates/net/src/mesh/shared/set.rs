@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::SharedTunnel;
-use crate::memory::{self, MemoryLevel};
+use crate::memory::{self, BUDGET, MemoryLevel};
 
 /// How long a tunnel without streams is kept. A caller that spreads light traffic over many pods takes minutes to
 /// return to each.
@@ -62,6 +62,9 @@ impl TunnelSet {
             let quiet_time = Self::SWEEP_INTERVAL * session.quiet_sweeps;
             if quiet_time >= QUIET_PERIOD {
                 session.release_idle_memory();
+            }
+            if BUDGET.is_contended() {
+                session.reclaim_idle_windows(Instant::now().into_std());
             }
             let is_idle = quiet_time >= IDLE_TIMEOUT && session.http2.active_stream_count() == 0;
             let is_expendable = quiet_time >= QUIET_PERIOD && memory::level() >= MemoryLevel::High;

@@ -81,11 +81,7 @@ impl TunnelStream {
         let session = &mut *self.tunnel.session.lock();
         let state = session.stream(self.id);
         if !state.received.is_empty() {
-            let count = state.received.read(buffer);
-            session.http2.release_capacity(self.id, count);
-            if !session.http2.output().is_empty() {
-                session.wake_driver();
-            }
+            session.read(self.id, buffer);
         } else if !state.has_ended {
             if state.reset.is_some() {
                 return Poll::Ready(Err(session.reset_error()));
@@ -123,7 +119,7 @@ impl TunnelStream {
         for slice in slices {
             let mut rest = &**slice;
             while !rest.is_empty() {
-                let count = session.http2.send_data(self.id, rest, false);
+                let count = session.http2.send_prioritized_data(self.id, rest);
                 if count == 0 {
                     session.stream(self.id).writer = Some(context.waker().clone());
                     return if written == 0 { Poll::Pending } else { Poll::Ready(Ok(written)) };
@@ -150,8 +146,13 @@ impl TunnelStream {
         &self.tunnel.socket
     }
 
-    pub(in crate::mesh) fn window(&self) -> u32 {
-        self.tunnel.handshake.stream_window()
+    /// Discards the received data and fails all further I/O. The peer gets a reset on drop.
+    pub(crate) fn abort(&self) {
+        let mut session = self.tunnel.session.lock();
+        let state = session.stream(self.id);
+        state.received.clear();
+        state.has_ended = false;
+        state.mark_reset(Reason::ENHANCE_YOUR_CALM);
     }
 
     pub(in crate::mesh) fn is_tunnel_retired(&self) -> bool {
