@@ -10,6 +10,7 @@ mod metrics;
 mod open_sockets;
 mod send;
 mod session;
+mod session_buffer;
 mod session_limit;
 mod settings;
 mod sockets;

@@ -19,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     metrics::BackendCounters,
     send::{SendPath, SendStats},
+    session_buffer::SessionBuffer,
     session_limit::SessionSlot,
 };
 
@@ -81,6 +82,7 @@ impl SessionStats {
 /// The backend side of a session: a connected socket and its state.
 pub(super) struct Upstream {
     pub(super) socket: UdpSocket,
+    pub(super) buffer: RefCell<SessionBuffer>,
     pub(super) client: SessionKey,
     /// The socket used to send responses to the client.
     pub(super) client_socket: RefCell<Rc<UdpSocket>>,
@@ -117,6 +119,7 @@ impl Upstream {
         in_flight.backend().metrics.record_session_opened();
         let gso_supported = options::supports_gso(&socket);
         Rc::new(Self {
+            buffer: RefCell::new(SessionBuffer::new(&socket)),
             socket,
             client,
             client_socket: RefCell::new(client_socket),

@@ -10,14 +10,16 @@ use std::{
 
 use crds::units::Address;
 use parking_lot::{Mutex, MutexGuard};
-use sidecar_net::{HandoverGuard, options};
+use sidecar_net::{HandoverGuard, memory::BUDGET, options};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use super::open_sockets;
 
-/// Requested send and receive buffer size. The kernel caps it at `net.core.wmem_max` and `net.core.rmem_max`.
-const LISTEN_BUFFER_SIZE: usize = 4 << 20;
-const SESSION_BUFFER_SIZE: usize = 1 << 20;
+/// The kernel caps buffers at twice `net.core.wmem_max` and `net.core.rmem_max`. Sent datagrams are not charged to
+/// the container.
+const MAX_BUFFER_SIZE: usize = 8 << 20;
+/// Each listening socket may queue this fraction of the memory budget.
+const LISTEN_BUFFER_DIVISOR: usize = 16;
 
 /// The sockets of all open listeners, oldest first.
 static OPEN_LISTENERS: Mutex<Vec<Weak<ListeningSockets>>> = Mutex::new(Vec::new());
@@ -73,7 +75,7 @@ fn bind_group(
 }
 
 fn new_listening_socket(address: SocketAddr, has_old_sessions: bool) -> io::Result<Socket> {
-    let socket = new_socket(address, LISTEN_BUFFER_SIZE)?;
+    let socket = new_socket(address, (BUDGET.capacity() / LISTEN_BUFFER_DIVISOR).min(MAX_BUFFER_SIZE))?;
     if address.ip().is_unspecified() {
         options::enable_pktinfo(&socket, address.is_ipv6())?;
     }
@@ -174,7 +176,7 @@ pub(super) fn open_per_client_socket(
     client: SocketAddr,
     enable_pktinfo: bool,
 ) -> io::Result<UdpSocket> {
-    let socket = new_socket(local, SESSION_BUFFER_SIZE)?;
+    let socket = new_socket(local, BUDGET.initial_size())?;
     if enable_pktinfo {
         options::enable_pktinfo(&socket, local.is_ipv6())?;
     }
@@ -187,20 +189,21 @@ pub(super) fn open_per_client_socket(
 /// Opens a UDP socket and connects it to a backend. The kernel then drops datagrams from other senders, but
 /// some may already have been queued.
 pub(super) fn connect_to_backend(address: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = new_socket(address, SESSION_BUFFER_SIZE)?;
+    let socket = new_socket(address, BUDGET.initial_size())?;
     socket.connect(&address.into())?;
     Ok(socket.into())
 }
 
-fn new_socket(address: SocketAddr, buffer_size: usize) -> io::Result<Socket> {
+fn new_socket(address: SocketAddr, receive_buffer_size: usize) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         // `::` accepts IPv4 too, whatever the host's default (`net.ipv6.bindv6only`) is.
         socket.set_only_v6(false)?;
     }
     socket.set_nonblocking(true)?;
-    socket.set_recv_buffer_size(buffer_size)?;
-    socket.set_send_buffer_size(buffer_size)?;
+    // The kernel doubles both values.
+    socket.set_recv_buffer_size(receive_buffer_size / 2)?;
+    socket.set_send_buffer_size(MAX_BUFFER_SIZE / 2)?;
     if let Err(error) = options::enable_gro(&socket) {
         tracing::debug!(%error, "failed to enable UDP GRO");
     }

@@ -36,6 +36,10 @@ impl<K: Eq + Hash + Copy, V> LruTable<K, V> {
         self.entries.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     /// Returns the indexes of all entries.
     pub(super) fn indexes(&self) -> Vec<usize> {
         self.entries.iter().map(|(index, _)| index).collect()

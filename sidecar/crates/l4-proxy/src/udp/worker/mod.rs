@@ -27,6 +27,7 @@ use sidecar_core::{
 use sidecar_net::{
     FdQuota, HopChain,
     datagrams::{BATCH_SIZE, RecvBatch, SendTarget},
+    memory::{self, BUDGET, GUARANTEED_CONCURRENCY, MemoryLevel},
 };
 use tokio::{
     io::Interest,
@@ -489,6 +490,11 @@ impl UdpWorker {
     }
 
     fn open_session(self: &Rc<Self>, client: SessionKey, now: Instant) -> Result<Rc<Upstream>, DropCause> {
+        let is_busy = self.sessions.borrow().len() >= GUARANTEED_CONCURRENCY;
+        if is_busy && memory::refresh_level() >= MemoryLevel::Full {
+            memory::record_rejection();
+            return Err(DropCause::NoSocket);
+        }
         let descriptor = match self.fd_budget.try_acquire() {
             Some(descriptor) => descriptor,
             None if self.evict_oldest_session() => self.fd_budget.force_acquire(),
@@ -645,6 +651,11 @@ impl UdpWorker {
                 }
             }
             let payloads = &payloads[..count];
+            if has_more
+                || payloads.iter().map(Payload::byte_count).sum::<u64>() > BUDGET.initial_size() as u64 / 4
+            {
+                upstream.buffer.borrow_mut().grow(&upstream.socket);
+            }
             if !payloads.is_empty() {
                 self.send_to_client(upstream, payloads);
             }
