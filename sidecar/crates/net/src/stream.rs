@@ -6,7 +6,7 @@
 
 use std::{
     io::{self, IoSlice},
-    net::SocketAddr,
+    net::{Shutdown, SocketAddr},
     os::fd::{AsFd, BorrowedFd},
     pin::Pin,
     sync::Arc,
@@ -17,6 +17,7 @@ use std::{
 use futures::FutureExt;
 use rustix::io::ioctl_fionread;
 use rustls::pki_types::CertificateDer;
+use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf},
     net::UnixStream,
@@ -274,6 +275,16 @@ impl Socket {
     pub fn unacked_bytes(&self) -> usize {
         let is_shared = matches!(self.carrier(), Carrier::SharedTunnel(_));
         if is_shared || self.is_reset() { 0 } else { options::unacked_bytes(self).unwrap_or(0) }
+    }
+
+    /// Resets the connection now, which frees the data in its buffers.
+    pub fn abort(&self) {
+        match self.carrier() {
+            Carrier::Tcp(stream) => stream.abort(),
+            Carrier::SharedTunnel(stream) => stream.abort(),
+            // This fails only if the connection has already ended.
+            Carrier::Unix(stream) => drop(SockRef::from(stream).shutdown(Shutdown::Both)),
+        }
     }
 
     /// Returns `true` if the connection was reset.

@@ -59,7 +59,7 @@ pub(super) async fn serve(
     parse_result: Result<(), BadRequest>,
 ) -> NextAction {
     match parse_result {
-        Ok(()) if overload::must_reject(worker, connection) => {
+        Ok(()) if overload::must_reject(worker, connection, &buffers.request) => {
             Box::pin(reject_overloaded(worker, connection, &mut buffers.request)).await
         }
         Ok(()) => handle_request(worker, connection, buffers).await,
@@ -143,6 +143,10 @@ async fn handle_request(
     let next = {
         let mut forwarding = pin!(async {
             match handler.fetch(&routed, &upstream_request, response).await {
+                Ok(exchange) if handler.must_reject_download(response) => {
+                    drop((exchange, inflight));
+                    handler.report_failure(&ForwardError::Rejected(Rejection::Overloaded), &routed).await
+                }
                 Ok(exchange) => {
                     if let Some(route) = routed.route {
                         handler.apply_route_to_response(route, &routed, &exchange, response);
@@ -323,6 +327,11 @@ impl<'a> RequestHandler<'a> {
                 .await
             }
         }
+    }
+
+    fn must_reject_download(&self, response: &ResponseHead) -> bool {
+        !self.connection.downstream.context.peer.is_passed_through.get()
+            && overload::must_reject_download(self.worker, self.request, response)
     }
 
     /// Applies the route's response filters and its per-try timeout to a response that has started.

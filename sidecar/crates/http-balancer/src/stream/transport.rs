@@ -158,6 +158,13 @@ impl Transport {
         }
     }
 
+    /// Resets a socket now, which frees the data in its buffers.
+    pub(super) fn abort(&self) {
+        if let Self::Socket(stream) = self {
+            stream.socket().abort();
+        }
+    }
+
     /// Waits until the peer has acknowledged all written bytes, or has made no progress for `idle_timeout`.
     pub(crate) async fn wait_until_acked(&mut self, idle_timeout: Duration) {
         if let Self::Socket(stream) = self {

@@ -1,13 +1,23 @@
 //! Sends a request body upstream, and restarts it if the request is retried.
 
-use std::task::{Context, Poll, ready};
+use std::{
+    future::poll_fn,
+    io,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
 use sidecar_http_types::message::{BadRequest, ChunkError, Framing, RequestHead};
+use sidecar_net::memory::{self, BUDGET, Reservation};
+use tokio::time::timeout;
 
 use super::{
     buffered_stream::BufferedStream,
     pump::{BodyPump, BodyTap, PumpError},
 };
+
+/// A larger body is buffered only once the memory budget has room for all of it.
+const MAX_UNRESERVED_BYTES: usize = 32 * 1024;
 
 /// The reason why the client's request body could not be forwarded.
 #[derive(Debug)]
@@ -16,6 +26,8 @@ pub(crate) enum UploadError {
     InvalidBody(BadRequest),
     /// The body exceeds the listener's limit of this many bytes.
     TooLarge(u64),
+    /// There is no memory for the body.
+    Overloaded,
 }
 
 impl From<PumpError> for UploadError {
@@ -26,6 +38,7 @@ impl From<PumpError> for UploadError {
             PumpError::InvalidChunks(ChunkError::TooLarge) => {
                 Self::InvalidBody(BadRequest::ChunkMetadataTooLarge)
             }
+            PumpError::Source(error) if error.kind() == io::ErrorKind::OutOfMemory => Self::Overloaded,
             _ => Self::InvalidBody(BadRequest::TruncatedBody),
         }
     }
@@ -42,6 +55,8 @@ pub(crate) struct RequestUpload {
     complete: bool,
     /// Whether the backend has stopped accepting the body. It may still respond.
     stopped: bool,
+    /// Covers a body that is buffered whole.
+    reservation: Option<Reservation>,
 }
 
 impl RequestUpload {
@@ -51,7 +66,7 @@ impl RequestUpload {
         let complete = framing == Framing::None;
         let awaiting_continue = request.expects_continue && !complete;
         let pump = BodyPump::new(framing, client).for_request_body().with_max_bytes(max_bytes);
-        Self { framing, pump, awaiting_continue, complete, stopped: false }
+        Self { framing, pump, awaiting_continue, complete, stopped: false, reservation: None }
     }
 
     /// Adds a tap that receives the whole body. Must be called before the first attempt.
@@ -84,13 +99,48 @@ impl RequestUpload {
     }
 
     /// Reads the whole body, up to `max_bytes`, before an attempt so that it can be hashed.
-    pub(crate) fn poll_buffer_body(
+    /// `time_limit` applies to each wait, for the client and for memory.
+    pub(crate) async fn buffer_body(
         &mut self,
-        context: &mut Context<'_>,
         client: &mut BufferedStream,
         max_bytes: usize,
-    ) -> Poll<Result<&[u8], UploadError>> {
-        self.pump.poll_buffer_body(context, client, max_bytes).map_err(UploadError::from)
+        time_limit: Duration,
+    ) -> Result<&[u8], UploadError> {
+        if self.reservation.is_none() {
+            match self.buffer_up_to(client, MAX_UNRESERVED_BYTES, time_limit).await {
+                Err(_) if self.pump.buffered_body().len() > MAX_UNRESERVED_BYTES => {}
+                result => return result.map(|()| self.pump.buffered_body()),
+            }
+            let size = match self.framing {
+                Framing::Length(length) => length.min(max_bytes as u64) as usize,
+                _ => max_bytes,
+            };
+            let Ok(reservation) = timeout(time_limit, BUDGET.reserve_whole(size)).await else {
+                memory::record_rejection();
+                return Err(UploadError::Overloaded);
+            };
+            self.reservation = Some(reservation);
+        }
+        self.buffer_up_to(client, max_bytes, time_limit).await?;
+        if let Some(reservation) = &mut self.reservation {
+            reservation.set(self.pump.buffered_body().len());
+        }
+        Ok(self.pump.buffered_body())
+    }
+
+    async fn buffer_up_to(
+        &mut self,
+        client: &mut BufferedStream,
+        max_bytes: usize,
+        time_limit: Duration,
+    ) -> Result<(), UploadError> {
+        let buffering = poll_fn(|context| {
+            if !client.is_flushed() && ready!(client.poll_send(context, &[])).is_err() {
+                return Poll::Ready(Err(UploadError::InvalidBody(BadRequest::TruncatedBody)));
+            }
+            self.pump.poll_buffer_body(context, client, max_bytes).map_ok(drop).map_err(UploadError::from)
+        });
+        timeout(time_limit, buffering).await.unwrap_or(Err(UploadError::InvalidBody(BadRequest::BodyTimeout)))
     }
 
     /// Discards buffered body bytes that were not forwarded, so that they are not parsed as the next request.

@@ -31,7 +31,6 @@ use sidecar_http_types::{
     },
     reply::{Rejection, UNPROCESSED_HEADER},
 };
-use tokio::time::timeout;
 
 use super::{
     Upstream,
@@ -81,6 +80,7 @@ impl From<UploadError> for ForwardError {
         Self::Rejected(match error {
             UploadError::InvalidBody(invalid) => invalid.into(),
             UploadError::TooLarge(max_bytes) => Rejection::BodyTooLarge { max_bytes },
+            UploadError::Overloaded => Rejection::Overloaded,
         })
     }
 }
@@ -930,23 +930,13 @@ impl Forwarder<'_> {
             written.map_err(|_| ForwardError::ClientDisconnected)?;
             self.upload.record_continue_sent();
         }
-        let stream = &mut self.client.stream;
-        let upload = &mut *self.upload;
-        let hashing = poll_fn(|context| {
-            if !stream.is_flushed() && ready!(stream.poll_send(context, &[])).is_err() {
-                return Poll::Ready(Err(UploadError::InvalidBody(BadRequest::TruncatedBody)));
-            }
-            upload
-                .poll_buffer_body(context, stream, MAX_SIGNED_BODY_BYTES)
-                .map(|body| body.map(sign::sha256_hex))
-        });
-        match timeout(self.client.deadlines.timeouts.idle, hashing).await {
-            Ok(Ok(hash)) => Ok(hash),
-            Ok(Err(UploadError::TooLarge(max_bytes))) if max_bytes == MAX_SIGNED_BODY_BYTES as u64 => {
+        let time_limit = self.client.deadlines.timeouts.idle;
+        match self.upload.buffer_body(&mut self.client.stream, MAX_SIGNED_BODY_BYTES, time_limit).await {
+            Ok(body) => Ok(sign::sha256_hex(body)),
+            Err(UploadError::TooLarge(max_bytes)) if max_bytes == MAX_SIGNED_BODY_BYTES as u64 => {
                 Err(reject_bad_request(BadRequest::BodyTooLargeToSign))
             }
-            Ok(Err(error)) => Err(error.into()),
-            Err(_) => Err(reject_bad_request(BadRequest::BodyTimeout)),
+            Err(error) => Err(error.into()),
         }
     }
 

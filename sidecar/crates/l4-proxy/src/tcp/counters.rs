@@ -33,10 +33,12 @@ pub(super) enum FailureCause {
     Rebalanced,
     /// The listener's TLS settings no longer allow the client.
     Revoked,
+    /// There was no memory to wait for a slow reader.
+    Overloaded,
 }
 
 impl FailureCause {
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Handshake,
         Self::NoRoute,
         Self::Cancel,
@@ -50,6 +52,7 @@ impl FailureCause {
         Self::BackendDown,
         Self::Rebalanced,
         Self::Revoked,
+        Self::Overloaded,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -67,6 +70,7 @@ impl FailureCause {
             Self::BackendDown => "BackendDown",
             Self::Rebalanced => "Rebalanced",
             Self::Revoked => "Revoked",
+            Self::Overloaded => "Overloaded",
         }
     }
 }

@@ -15,6 +15,7 @@ use sidecar_net::{
     Stream,
     buffer::{Buffer, SMALL_BUFFER_SIZE, bulk_buffer_size},
     is_missing_close_notify,
+    memory::StallGuard,
     pipe::Pipe,
     postgres::{MAX_SASL_MESSAGE_LEN, SaslFilter},
 };
@@ -57,6 +58,7 @@ pub(super) struct Flow {
     /// [`FlowError::Empty`] instead of being forwarded.
     allows_eof_without_data: bool,
     close_mode: CloseMode,
+    stall_guard: StallGuard,
     /// Scans copied bytes for the PostgreSQL cancel key. It does not see spliced bytes.
     cancel_key_observer: Option<Box<BackendKeyObserver>>,
     /// The server's SASL mechanism list, buffered so that it can be rewritten for a plaintext client.
@@ -99,6 +101,9 @@ pub(super) enum FlowError {
     Source(io::Error),
     #[error("write failed: {0}")]
     Sink(io::Error),
+    /// Both connections have been reset.
+    #[error(transparent)]
+    Overloaded(io::Error),
     /// The source reached EOF before its first byte. Nothing was sent to the sink.
     #[error("connection closed before sending any data")]
     EofWithoutData,
@@ -117,6 +122,7 @@ impl Flow {
             needs_flush: false,
             allows_eof_without_data: true,
             close_mode: CloseMode::HalfClose,
+            stall_guard: StallGuard::default(),
             cancel_key_observer: None,
             sasl_mechanism_filter: None,
         }
@@ -186,7 +192,12 @@ impl Flow {
         sink: &mut Stream,
     ) -> Poll<Result<(), FlowError>> {
         loop {
-            ready!(self.poll_write_pending(context, source, sink)).map_err(FlowError::Sink)?;
+            if self.poll_write_pending(context, source, sink).map_err(FlowError::Sink)?.is_pending() {
+                let Err(error) = self.stall_guard.admit_stall(self.bytes_read) else { return Poll::Pending };
+                source.socket().abort();
+                sink.socket().abort();
+                return Poll::Ready(Err(FlowError::Overloaded(error)));
+            }
             match self.state {
                 FlowState::Open => ready!(self.poll_read_from_source(context, source, sink))?,
                 FlowState::Closing if self.bytes_read == 0 && !self.allows_eof_without_data => {

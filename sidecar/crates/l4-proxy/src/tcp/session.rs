@@ -364,7 +364,11 @@ impl<'a> Session<'a> {
         let listener = &self.worker.listener_name;
         let backend = &self.in_flight.backend().address;
         tracing::debug!(%listener, %backend, %error, "connection failed");
-        SessionError::Failed(if matches!(error, FlowError::Sink(_)) { sink } else { source })
+        SessionError::Failed(match error {
+            FlowError::Source(_) | FlowError::EofWithoutData => source,
+            FlowError::Sink(_) => sink,
+            FlowError::Overloaded(_) => FailureCause::Overloaded,
+        })
     }
 
     /// Records the bytes transferred since the last call. Returns `false` if there were none.

@@ -239,3 +239,29 @@ async fn server_survives_uploads_that_nobody_reads() {
     drop((stalled, application));
     pair.wait_for_recovery();
 }
+
+#[tokio::test]
+async fn client_survives_idle_connections_that_stall_together() {
+    let (mut pair, application) = LimitedPair::start(Side::Client, "Opaque");
+    let mut clients = Vec::new();
+    let mut servers = Vec::new();
+    for _ in 0..1000 {
+        let client = TcpSocket::new_v4().unwrap();
+        client.set_recv_buffer_size(4096).unwrap();
+        clients.push(client.connect(pair.address).await.unwrap());
+        servers.push(testkit::with_step_timeout("a connection", application.accept()).await.unwrap().0);
+    }
+    let send = |mut server: tokio::net::TcpStream| async move {
+        socket2::SockRef::from(&server).set_send_buffer_size(16_384).unwrap();
+        while let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(3), server.write(&[0; 16_384])).await {
+        }
+        server
+    };
+    let stalled = servers.into_iter().map(send).collect::<JoinSet<_>>().join_all().await;
+    retry("the sidecar sheds transfers", || {
+        assert!(pair.limited.is_alive(), "the sidecar was killed");
+        pair.limited.log().contains("rejecting traffic").then_some(())
+    });
+    drop((stalled, clients, application));
+    pair.wait_for_recovery();
+}

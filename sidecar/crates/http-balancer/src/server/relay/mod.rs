@@ -219,6 +219,7 @@ async fn transfer_bodies(
             upload.stop();
             match error {
                 UploadError::TooLarge(max_bytes) => too_large = Some(max_bytes),
+                UploadError::Overloaded => return disconnected(),
                 UploadError::InvalidBody(_) if client.stream.transport.is_disconnected() => {
                     return disconnected();
                 }

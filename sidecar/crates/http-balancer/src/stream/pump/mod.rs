@@ -20,6 +20,7 @@ use sidecar_http_types::message::{ChunkDefect, ChunkParser, ChunkSegment, Framin
 use sidecar_net::{
     buffer::{Buffer, LARGE_BUFFER_SIZE, SMALL_BUFFER_SIZE, bulk_buffer_size},
     is_missing_close_notify,
+    memory::StallGuard,
     pipe::Pipe,
 };
 
@@ -50,6 +51,7 @@ pub(crate) struct BodyPump {
     is_chunk_size_written: bool,
     /// Bytes forwarded so far, including any chunk framing that is forwarded unchanged.
     bytes_sent: u64,
+    stall_guard: StallGuard,
     pipe: Option<Pipe>,
     /// Whether splicing is disabled because no suitable pipe was available.
     splice_disabled: bool,
@@ -123,6 +125,7 @@ impl BodyPump {
             terminator_len: 0,
             is_chunk_size_written: false,
             bytes_sent: 0,
+            stall_guard: StallGuard::default(),
             pipe: None,
             splice_disabled: false,
             is_sendfile_blocked: false,
@@ -280,6 +283,28 @@ impl BodyPump {
     /// Forwards as much as possible. Ready once the body has been fully read. The source can then be
     /// released, and [`BodyPump::poll_flush_tail`] sends the remainder.
     pub(crate) fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        source: &mut BufferedStream,
+        sink: &mut BufferedStream,
+    ) -> Poll<Result<(), PumpError>> {
+        let polled = self.poll_forward(context, source, sink);
+        if polled.is_pending()
+            && self.is_blocked_on_sink(sink)
+            && let Err(error) = self.stall_guard.admit_stall(self.bytes_received())
+        {
+            sink.transport.abort();
+            // The error is the client's, so that no backend is retried or ejected for it.
+            if self.is_retryable {
+                return Poll::Ready(Err(PumpError::Source(error)));
+            }
+            source.transport.abort();
+            return Poll::Ready(Err(PumpError::Sink(error)));
+        }
+        polled
+    }
+
+    fn poll_forward(
         &mut self,
         context: &mut Context<'_>,
         source: &mut BufferedStream,
@@ -660,6 +685,11 @@ impl BodyPump {
         }
     }
 
+    /// Returns what [`Self::poll_buffer_body`] has read so far.
+    pub(super) fn buffered_body(&self) -> &[u8] {
+        &self.pending_replay
+    }
+
     /// Discards the body bytes received so far. Returns `true` if the body is complete, so that any remaining
     /// input belongs to the next message.
     pub(crate) fn discard(&mut self, source: &mut BufferedStream) -> bool {
@@ -699,8 +729,10 @@ impl BodyPump {
         if self.source_is_chunked && !self.chunking.decodes_chunks {
             sent = self.decode_sent_chunks(&sent);
         }
-        sent.append(&mut self.pending_replay);
-        self.pending_replay = sent;
+        if !sent.is_empty() {
+            sent.append(&mut self.pending_replay);
+            self.pending_replay = sent;
+        }
     }
 
     /// Decodes chunks that an earlier attempt forwarded unchanged, and returns their data. Decoding of the
