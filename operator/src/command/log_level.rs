@@ -15,7 +15,7 @@ use super::{
     cluster::{
         connection::{self, ConnectionArgs},
         error::ClusterError,
-        target::Target,
+        targets::Target,
     },
 };
 

@@ -21,7 +21,7 @@ use super::{
         injected_pods::{InjectedPod, visit_unfinished_pods},
         pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
         sidecar_state::SidecarState,
-        target::Target,
+        targets::Target,
     },
     output::{OutputFormat, Printable},
 };

@@ -9,7 +9,7 @@ use super::{
     cluster::{
         connection::{self, ConnectionArgs},
         pod_proxy::PodProxy,
-        target::Target,
+        targets::Target,
     },
 };
 

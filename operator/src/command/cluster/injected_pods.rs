@@ -5,7 +5,7 @@ use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectM
 use kube::{Api, Client, api::ListParams};
 use serde::Serialize;
 
-use super::target::{PAGE_SIZE, UNFINISHED_PODS};
+use super::targets::{PAGE_SIZE, UNFINISHED_PODS};
 
 /// A pod with a sidecar.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -10,4 +10,4 @@ mod mesh_state;
 pub(super) mod node_agent;
 pub(super) mod pod_proxy;
 pub(super) mod sidecar_state;
-pub(super) mod target;
+pub(super) mod targets;

@@ -9,7 +9,7 @@ use kube::{
 
 use crate::command::cluster::{
     connection::{Connection, ConnectionArgs, connect, load_kubeconfig},
-    target::{KINDS, POD, ResourceKind},
+    targets::{KINDS, POD, ResourceKind},
 };
 
 /// Maximum number of objects to list.

@@ -15,7 +15,7 @@ use crate::{
         cluster::{
             connection::Connection,
             error::ClusterError,
-            target::{PAGE_SIZE, Target},
+            targets::{PAGE_SIZE, Target},
         },
         manifests::templates,
         output::Printable,

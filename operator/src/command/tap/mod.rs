@@ -24,7 +24,7 @@ use super::{
     cluster::{
         connection::{self, Connection, ConnectionArgs},
         error::ClusterError,
-        target::{ResourceKind, Target},
+        targets::{ResourceKind, Target},
     },
 };
 

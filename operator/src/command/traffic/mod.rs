@@ -29,7 +29,7 @@ use super::cluster::{
     error::ClusterError,
     injected_pods::visit_unfinished_pods,
     pod_proxy::{MAX_CONCURRENT_QUERIES, PodProxy},
-    target::{POD, ResourceKind, Target},
+    targets::{POD, ResourceKind, Target},
 };
 use crate::{
     command::{output::format_names, tap::TapError},

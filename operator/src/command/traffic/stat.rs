@@ -15,7 +15,7 @@ use crate::{
         cluster::{
             connection::{self, Connection, ConnectionArgs},
             error::ClusterError,
-            target::{POD, ResourceKind},
+            targets::{POD, ResourceKind},
         },
         output::{OutputArgs, OutputFormat, Printable, format_latency, format_names},
     },
