@@ -241,12 +241,14 @@ test-versions: test-images ## Test older sidecars, an upgrade and a rollback wit
 	TESTS=versions e2e/run
 
 .PHONY: lint
-lint: lint-rust lint-scripts ## Check formatting, lints, imports, licenses, scripts, workflows, Go and Python, generated files and docs
+lint: lint-rust lint-scripts ## Check formatting, lints, imports, licenses, scripts, workflows, Go and Python, Docker's build context, generated files and docs
 
 .PHONY: lint-rust
 lint-rust:
 	cargo fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	check=$$(hack/with-tools hack/tool build-context); \
+		$(CARGO) clippy --quiet --workspace --all-targets --message-format=json -- -D warnings | "$$check"
 	hack/check-generated
 	hack/with-tools hack/check-docs
 
