@@ -31,7 +31,7 @@ demo: ## Start a cluster, install the operator, and show all four parts and the 
 
 # Each argument of hack/test is a stage. Within a stage, the lists between `+` run in parallel.
 FIRST_TIER := lint-rust+lint-scripts build-tests test-local+test-api,test-chart,test-link
-SERVERS := build-server-tests test-faults,test-s3,test-protocols+test-privileged,test-unsafe,test-databases,test-transparency,test-chart-go,test-chart-monitoring
+SERVERS := build-server-tests test-faults,test-s3,test-protocols+test-privileged,test-unsafe,test-databases,test-transparency,test-chart-go,test-chart-monitoring test-kernels-short
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/$(shell rustc -vV | sed -n 's/^host: //p')/debug
 
 # `test-local` runs every test binary except these, which need more than loopback and have their own targets.
@@ -107,6 +107,15 @@ test-privileged: ## Run the socket and process tests that create namespaces or f
 test-overload: ## Send a mesh ten times the load that fits in the default memory limit beside a full store (not in `test-all`; needs root and 20,000 open files, or 65,536 with OVERLOAD_STORED_MIB=0)
 	OVERLOAD_LIMIT_MIB=128 OVERLOAD_STORED_MIB=$${OVERLOAD_STORED_MIB:-64} OVERLOAD_FACTOR=10 \
 		$(CARGO) test --workspace --test identity overload:: -- --test-threads=1 --nocapture
+
+.PHONY: test-kernels
+test-kernels: ## Run the slow-peer, overload and redirect tests on Debian's kernels with cgroup v2, with a release build or KERNELS_SIDECAR (not in `test-all`)
+	$(if $(KERNELS_SIDECAR),,$(CARGO) build --release --workspace --no-default-features --bin sidecar)
+	e2e/kernels/run full $(or $(KERNELS_SIDECAR),$(dir $(DEBUG))release/sidecar)
+
+.PHONY: test-kernels-short
+test-kernels-short: $(if $(KERNELS_SIDECAR),,build) ## Run a few of the tests of `test-kernels` with a debug build
+	e2e/kernels/run short $(or $(KERNELS_SIDECAR),$(DEBUG)/sidecar)
 
 .PHONY: test-long
 test-long: test-images ## Run the cluster scenarios that take minutes each (part of `release`, not of `test-all`)
