@@ -27,7 +27,7 @@ pub use self::{
 };
 pub(crate) use self::{
     demand::{DemandMeter, EARLY_SIZE},
-    stalls::AcceptPacer,
+    stalls::{AcceptPacer, must_shed_backlog},
 };
 use crate::limits::LogThrottle;
 

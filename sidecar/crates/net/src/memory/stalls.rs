@@ -15,9 +15,11 @@ use super::{
 
 /// A smaller message takes about as much memory as its connection.
 const MIN_BULK_BYTES: u64 = 16 * 1024;
+/// Exempts a small request that arrives before its stream is read.
+const MIN_BACKLOG_BYTES: usize = 1024;
 /// From this usage on, a transfer is reset when it first has to wait for its reader, and then whenever it has to.
 const FIRST_STALL_PERCENT: u8 = 92;
-const ANY_STALL_PERCENT: u8 = 97;
+const ANY_STALL_PERCENT: u8 = 95;
 /// How long a new transfer may take to fill its buffers.
 const FILL_TIME: Duration = Duration::from_millis(250);
 
@@ -49,11 +51,7 @@ impl StallGuard {
             STALLED_TRANSFERS.fetch_add(1, Relaxed);
             FIRST_STALL_PERCENT
         };
-        if are_many_stalled()
-            && refresh_level() == MemoryLevel::Critical
-            && PERCENT_USED.load(Relaxed) >= max_percent
-        {
-            record_rejection();
+        if sheds_at(max_percent) {
             return Err(io::Error::new(
                 io::ErrorKind::OutOfMemory,
                 "the reader is slow, and memory is short",
@@ -90,6 +88,22 @@ impl AcceptPacer {
                 BUDGET.open_count() + BUDGET.headroom() / MAX_INITIAL_SIZE + 2 * GUARANTEED_CONCURRENCY;
         }
     }
+}
+
+/// Returns `true`, and counts a rejection, if there is no memory for `bytes` that no reader is waiting for.
+#[inline]
+pub(crate) fn must_shed_backlog(bytes: usize) -> bool {
+    bytes >= MIN_BACKLOG_BYTES && sheds_at(ANY_STALL_PERCENT)
+}
+
+fn sheds_at(percent: u8) -> bool {
+    let is_shed = are_many_stalled()
+        && refresh_level() == MemoryLevel::Critical
+        && PERCENT_USED.load(Relaxed) >= percent;
+    if is_shed {
+        record_rejection();
+    }
+    is_shed
 }
 
 fn are_many_stalled() -> bool {

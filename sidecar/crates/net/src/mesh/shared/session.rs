@@ -6,7 +6,10 @@ use http2::{Connection, DecodedHead, Event, Reason, Settings, StreamId};
 use tokio::io::ReadBuf;
 
 use crate::{
-    data_queue::DataQueue, memory::MAX_INITIAL_SIZE, mesh::TunnelHeader, stream_window::StreamWindow,
+    data_queue::DataQueue,
+    memory::{MAX_INITIAL_SIZE, must_shed_backlog},
+    mesh::TunnelHeader,
+    stream_window::StreamWindow,
 };
 
 /// Beyond this, the client opens another tunnel.
@@ -184,12 +187,22 @@ impl StreamState {
         if self.reset.is_some() {
             return;
         }
+        // A stalled transfer is not polled while its window fills, so it cannot check this itself.
+        if self.reader.is_none() && must_shed_backlog(data.len()) {
+            return self.abort();
+        }
         self.received.push(data);
         self.has_ended |= is_last;
         wake(&mut self.reader);
     }
 
-    pub(super) fn mark_reset(&mut self, reason: Reason) {
+    pub(super) fn abort(&mut self) {
+        self.received.clear();
+        self.has_ended = false;
+        self.mark_reset(Reason::ENHANCE_YOUR_CALM);
+    }
+
+    fn mark_reset(&mut self, reason: Reason) {
         self.reset.get_or_insert(reason);
         wake(&mut self.reader);
         wake(&mut self.writer);

@@ -148,11 +148,7 @@ impl TunnelStream {
 
     /// Discards the received data and fails all further I/O. The peer gets a reset on drop.
     pub(crate) fn abort(&self) {
-        let mut session = self.tunnel.session.lock();
-        let state = session.stream(self.id);
-        state.received.clear();
-        state.has_ended = false;
-        state.mark_reset(Reason::ENHANCE_YOUR_CALM);
+        self.tunnel.session.lock().stream(self.id).abort();
     }
 
     pub(in crate::mesh) fn is_tunnel_retired(&self) -> bool {
