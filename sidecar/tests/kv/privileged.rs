@@ -32,9 +32,9 @@ fn start(max_size: &str) -> (SocketAddr, impl Sized) {
 #[test]
 fn largest_allowed_store_survives_overwrites_beside_paused_readers() {
     let (address, _running) = start("96Mi");
-    let value = vec![1; MIB];
+    let value = vec![1; 1_000_000];
     let mut client = Client::connect(address);
-    for number in 0..75 {
+    for number in 0..80 {
         retry("the value to be stored", || {
             (Client::connect(address).request(&format!("PUT /map?k={number}"), &value) == 201).then_some(())
         });
@@ -44,10 +44,11 @@ fn largest_allowed_store_survives_overwrites_beside_paused_readers() {
         client.send_head(line, length);
         client
     };
-    let _readers: Vec<_> = (0..16).map(|key| open(&format!("GET /value?k={key}"), 0)).collect();
+    let _readers: Vec<_> = (0..200).map(|number| open(&format!("GET /value?k={}", number % 16), 0)).collect();
+    let writers: Vec<_> =
+        (0..100).map(|number| open(&format!("PUT /map?k={}", number % 16), value.len()).0).collect();
     std::thread::scope(|scope| {
-        for number in 0..100 {
-            let mut writer = open(&format!("PUT /map?k={}", number % 16), MIB).0;
+        for mut writer in writers {
             let value = &value;
             scope.spawn(move || writer.get_mut().write_all(value).and_then(|()| writer.fill_buf().map(drop)));
         }
