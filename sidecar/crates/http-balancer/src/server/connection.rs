@@ -121,7 +121,11 @@ impl ServerConnection {
     pub(super) async fn wait_for_request(&mut self, worker: &HttpWorker) -> bool {
         self.downstream.deadlines.total_deadline = None;
         let idle_timeout = self.downstream.context.peer.idle_timeout(worker.settings().timeouts.idle);
-        self.downstream.deadlines.timer.set_timeout(idle_timeout);
+        // The idle time starts when the client has the last response, so check early whether it is still arriving.
+        let may_be_delivering = self.downstream.stream.bytes_written() > INITIAL_CWND_BYTES;
+        let first_check = if may_be_delivering { idle_timeout / 2 } else { idle_timeout };
+        let mut remaining_idle_time = idle_timeout - first_check;
+        self.downstream.deadlines.timer.set_timeout(first_check);
         let mut draining = false;
         let mut delivery = DeliveryTracker::new();
         poll_fn(|context| {
@@ -145,13 +149,17 @@ impl ServerConnection {
             while self.downstream.deadlines.timer.poll(context).is_ready() {
                 // Keep the connection open while the client is still receiving the last response, because it
                 // has had no chance to send another request yet.
-                if !delivery.is_delivering(
-                    self.downstream.stream.unacked_bytes(),
-                    self.downstream.deadlines.timeouts.idle,
-                ) {
-                    return Poll::Ready(false);
-                }
-                self.downstream.deadlines.timer.set_timeout(DRAIN_IDLE_TIMEOUT);
+                let unacked_bytes = self.downstream.stream.unacked_bytes();
+                let next_check =
+                    if delivery.is_delivering(unacked_bytes, self.downstream.deadlines.timeouts.idle) {
+                        remaining_idle_time = idle_timeout;
+                        DRAIN_IDLE_TIMEOUT
+                    } else if draining || unacked_bytes > 0 || remaining_idle_time.is_zero() {
+                        return Poll::Ready(false);
+                    } else {
+                        std::mem::take(&mut remaining_idle_time)
+                    };
+                self.downstream.deadlines.timer.set_timeout(next_check);
             }
             Poll::Pending
         })

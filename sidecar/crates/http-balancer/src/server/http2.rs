@@ -193,14 +193,12 @@ impl Http2ServerConnection<'_> {
             self.peer.idle_timeout(self.worker.settings().timeouts.idle)
         };
         let is_busy = self.session.borrow().connection.active_stream_count() > 0;
-        if is_busy || std::mem::take(&mut self.had_activity) {
-            self.idle_since = now;
-            self.next_idle_check = now + idle.min(IDLE_MEMORY_RELEASE_DELAY);
-            return true;
-        }
         // Keep the connection open until the client has received all data. A client sends frames while it
         // reads, and on a closed socket those frames would trigger a TCP reset.
-        if !self.has_failed && self.delivery.is_delivering(self.io.stream().unacked_bytes(), idle) {
+        let is_delivering =
+            !self.has_failed && self.delivery.is_delivering(self.io.stream().unacked_bytes(), idle);
+        // The delivery may end just before the next check, so it counts as activity until then.
+        if is_busy || std::mem::replace(&mut self.had_activity, is_delivering) || is_delivering {
             (self.idle_since, self.next_idle_check) = (now, now + idle.min(IDLE_MEMORY_RELEASE_DELAY));
             return true;
         }
