@@ -1,4 +1,4 @@
-//! Tests the store under the default memory limit.
+//! Tests the store under a memory limit.
 
 use std::{
     io::{BufRead, Write},
@@ -9,12 +9,12 @@ use testkit::{Process, built_binary_path, free_port, retry};
 
 use crate::{MIB, cgroup::MemoryCgroup, client::Client};
 
-/// Returns the address of a store, and what keeps it running.
-fn start(max_size: &str) -> (SocketAddr, impl Sized) {
+/// Returns the address of a store, its log, and what keeps it running.
+fn start(max_size: &str, limit_mib: u64) -> (SocketAddr, tempfile::NamedTempFile, impl Sized) {
     let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     limit.current = limit.maximum;
     rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).unwrap();
-    let cgroup = MemoryCgroup::new(128 << 20);
+    let cgroup = MemoryCgroup::new(limit_mib << 20);
     let log = tempfile::NamedTempFile::new().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let sidecar = Process::start("KILL", log.path(), |command| {
@@ -26,12 +26,12 @@ fn start(max_size: &str) -> (SocketAddr, impl Sized) {
     })
     .unwrap();
     retry("the store to start", || TcpStream::connect(address).ok());
-    (address, (sidecar, cgroup, log))
+    (address, log, (sidecar, cgroup))
 }
 
 #[test]
-fn largest_allowed_store_survives_overwrites_beside_paused_readers() {
-    let (address, _running) = start("96Mi");
+fn few_clients_cannot_push_full_store_past_limit() {
+    let (address, log, _running) = start("96Mi", 103);
     let value = vec![1; 1_000_000];
     let mut client = Client::connect(address);
     for number in 0..80 {
@@ -44,21 +44,29 @@ fn largest_allowed_store_survives_overwrites_beside_paused_readers() {
         client.send_head(line, length);
         client
     };
-    let _readers: Vec<_> = (0..200).map(|number| open(&format!("GET /value?k={}", number % 16), 0)).collect();
-    let writers: Vec<_> =
-        (0..100).map(|number| open(&format!("PUT /map?k={}", number % 16), value.len()).0).collect();
-    std::thread::scope(|scope| {
-        for mut writer in writers {
-            let value = &value;
-            scope.spawn(move || writer.get_mut().write_all(value).and_then(|()| writer.fill_buf().map(drop)));
+    // These are fewer connections than the sidecar always admits.
+    let mut paused = Vec::new();
+    for key in 0..14 {
+        let mut reader = open(&format!("GET /value?k={key}"), 0);
+        reader.0.fill_buf().unwrap();
+        let mut unfinished = open("PUT /map?k=20", value.len() + 1);
+        // A rejected upload may fail before it is sent.
+        let _ = unfinished.0.get_mut().write_all(&value);
+        let mut writer = open(&format!("PUT /map?k={key}"), value.len());
+        if writer.0.get_mut().write_all(&value).is_ok() {
+            assert!(matches!(writer.receive().0, 204 | 503));
         }
-    });
-    assert!(matches!(client.request("GET /status", b""), 200 | 503));
+        paused.push((reader, unfinished));
+        // Usage is measured only every few milliseconds.
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+    retry("a rejection", || std::fs::read_to_string(&log).unwrap().contains("memory is short").then_some(()));
+    assert_eq!(client.request("GET /status", b""), 200);
 }
 
 #[test]
 fn full_store_rejects_excess_readers_and_recovers() {
-    let (address, _running) = start("64Mi");
+    let (address, _log, _running) = start("64Mi", 128);
     let mut client = Client::connect(address);
     assert_eq!(client.request("PUT /map?k=small", &[1; 30_000]), 201);
     for number in 0..50 {
