@@ -80,7 +80,7 @@ pub struct TapArgs {
     #[arg(long)]
     errors: bool,
 
-    /// Also show health checks: those of sidecars, and the kubelet's probes. Older sidecars reject this flag
+    /// Also show health checks: those of sidecars, and the kubelet's probes
     #[arg(long)]
     health_checks: bool,
 

@@ -43,7 +43,7 @@ crds::metrics! {
         "To find a slow Service";
     HANDSHAKES: Counter = "sidecar_mesh_handshakes", &["direction"],
         "Completed TLS handshakes of tunnels",
-        "If it grows with the traffic, the peers run older sidecars or are short of memory";
+        "If it grows with the traffic, the peers do not share tunnels or are short of memory";
     SHARED_TUNNELS: Gauge = "sidecar_mesh_shared_tunnels", &["direction"],
         "Open tunnels that can carry many connections",
         "To size the memory of a pod with many callers";
