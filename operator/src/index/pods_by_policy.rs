@@ -23,6 +23,8 @@ pub(crate) struct PodsByPolicy {
     by_matching_policy: PodGroups,
     by_injected_policy: PodGroups,
     combined_policy_names: BTreeSet<String>,
+    /// For each policy, the others that have won a pod that it selects. Entries stay until the pods are regrouped.
+    winners_by_policy: HashMap<String, Arc<BTreeSet<String>>>,
 }
 
 /// Pods keyed by policy name, then by pod name.
@@ -35,7 +37,27 @@ impl PodsByPolicy {
             let matched_policy = matcher.matching_policy(&pod);
             by_policy.add(pod, matched_policy);
         }
+        by_policy.record_overlaps(&matcher);
         by_policy
+    }
+
+    /// Records which policies lose the pods that `matcher` has seen. Returns all policies that select any of them.
+    pub(super) fn record_overlaps<'a>(&mut self, matcher: &PolicyMatcher<'a>) -> BTreeSet<&'a str> {
+        let mut selecting = BTreeSet::new();
+        for (policy, winner) in matcher.selections() {
+            selecting.insert(policy);
+            let is_known = self.winners_by_policy.get(policy).is_some_and(|winners| winners.contains(winner));
+            if !is_known && !names::is_part_of_combined_policy(policy, winner) {
+                Arc::make_mut(self.winners_by_policy.entry(policy.to_owned()).or_default())
+                    .insert(winner.to_owned());
+            }
+        }
+        selecting
+    }
+
+    /// Returns the policies and combinations that may have pods which `policy` also selects.
+    pub(crate) fn possible_winners_over(&self, policy: &str) -> impl Iterator<Item = &str> {
+        self.winners_by_policy.get(policy).into_iter().flat_map(|winners| winners.iter()).map(String::as_str)
     }
 
     pub(super) fn add(&mut self, pod: Arc<PodInfo>, matched_policy: Option<String>) {
@@ -77,6 +99,7 @@ impl PodsByPolicy {
             by_matching_policy: matched,
             by_injected_policy: injected,
             combined_policy_names: combinations,
+            ..
         } = self;
         for policy in [pod.injected_policy(), matched_policy].into_iter().flatten() {
             if !matched.contains_key(policy) && !injected.contains_key(policy) {
@@ -88,11 +111,6 @@ impl PodsByPolicy {
     /// Returns the opted-in pods that the policy matches, excluding terminating ones.
     pub(crate) fn matched_pods(&self, policy: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
         self.by_matching_policy.get(policy).into_iter().flat_map(|pods| pods.values())
-    }
-
-    /// Returns the names of the policies and combinations that match a pod.
-    pub(crate) fn matched_policy_names(&self) -> impl Iterator<Item = &str> {
-        self.by_matching_policy.keys().map(String::as_str)
     }
 
     /// Returns each combined policy (several policies merged into one sidecar) that includes `policy`, with
@@ -151,14 +169,13 @@ impl<'a> PolicyMatcher<'a> {
         self.cache.entry(match_key).or_insert_with(choose).clone()
     }
 
-    /// Returns the names of the policies that select any pod matched so far, even if they lost it to another.
-    pub(super) fn selecting_policies(&self) -> impl Iterator<Item = &str> {
-        let selects = |policy: &&Arc<SidecarPolicy>| {
-            self.cache.iter().any(|((labels, _), winner)| {
-                winner.is_some() && selector_matches(&policy.spec.pod_selector, labels)
-            })
-        };
-        self.policies.iter().filter(selects).filter_map(|policy| policy.metadata.name.as_deref())
+    /// Returns each policy that selects a pod matched so far, with the policy that the pod got.
+    fn selections(&self) -> impl Iterator<Item = (&'a str, &str)> {
+        self.cache.iter().flat_map(|((labels, _), winner)| {
+            let selecting =
+                self.policies.iter().filter(|policy| selector_matches(&policy.spec.pod_selector, labels));
+            selecting.filter_map(|policy| Some((policy.metadata.name.as_deref()?, winner.as_deref()?)))
+        })
     }
 }
 

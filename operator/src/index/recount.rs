@@ -48,7 +48,9 @@ impl Index {
                     pods.add(Arc::clone(after), new_match);
                 }
             }
-            affected.extend(matcher.selecting_policies().map(|policy| ObjectKey::new(namespace, policy)));
+            affected.extend(
+                pods.record_overlaps(&matcher).into_iter().map(|policy| ObjectKey::new(namespace, policy)),
+            );
         }
         affected
     }
@@ -112,6 +114,21 @@ mod tests {
         assert_eq!((count("data"), count("gone")), ((0, 0), (0, 1)));
         testing::remove_pod(&index, "a", "one");
         assert_eq!(count("gone"), (0, 0));
+    }
+
+    #[test]
+    fn tracks_which_policies_lose_pods() {
+        let index = Index::default();
+        let add_policy =
+            |name| testing::add_policy(&index, "a", name, "backends: [{addresses: ['10.0.0.1:80']}]");
+        let winners_over =
+            |policy| index.pods_by_policy("a").possible_winners_over(policy).collect::<Vec<_>>().join(" ");
+        add_policy("first");
+        testing::add_pod(&index, "a", "one", &[]);
+        add_policy("second");
+        assert_eq!(["first", "second"].map(winners_over), ["", "first"]);
+        testing::add_pod(&index, "a", "two", &[("sidecar.io/policy", "second")]);
+        assert_eq!(["first", "second"].map(winners_over), ["second", "first"]);
     }
 
     #[test]

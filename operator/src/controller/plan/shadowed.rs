@@ -1,9 +1,6 @@
 //! Reports a policy that selects pods, but loses them to another policy.
 
-use crds::{
-    names::{self, annotations},
-    policy::SidecarPolicy,
-};
+use crds::{names::annotations, policy::SidecarPolicy};
 
 use crate::{
     controller::conditions::{ConditionStatus, ConditionUpdate, pluralize},
@@ -24,8 +21,8 @@ pub(super) fn shadowed_condition(
         return None;
     }
     let by_policy = index.pods_by_policy(&key.namespace);
-    let is_own = |winner: &str| names::is_part_of_combined_policy(&key.name, winner);
-    let has_pods = by_policy.matched_policy_names().any(is_own);
+    let combined = by_policy.matched_pods_by_combined_policy(&key.name).flat_map(|(_, pods)| pods);
+    let has_pods = by_policy.matched_pods(&key.name).chain(combined).next().is_some();
     let has_higher_priority = |winner: &str| {
         let info = index.policy_as_written(&ObjectKey::new(&key.namespace, winner));
         info.is_some_and(|info| info.policy.as_ref().is_ok_and(|other| other.spec.priority > spec.priority))
@@ -36,7 +33,7 @@ pub(super) fn shadowed_condition(
         selector_matches(&spec.pod_selector, &pod.labels) && !(has_exceptions && is_intended())
     };
     let mut lost = Vec::new();
-    for winner in by_policy.matched_policy_names().filter(|winner| !is_own(winner)) {
+    for winner in by_policy.possible_winners_over(&key.name) {
         lost.extend(
             by_policy.matched_pods(winner).filter(|pod| is_lost(pod, winner)).map(|pod| (&pod.name, winner)),
         );
