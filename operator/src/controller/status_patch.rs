@@ -6,9 +6,9 @@ use crds::{
 };
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::{
-    Api, Client, Resource,
+    Client, Resource,
     api::{Patch, PatchParams},
-    core::DeserializeGuard,
+    core::Request,
 };
 use serde::Serialize;
 use serde_json::json;
@@ -31,23 +31,18 @@ pub(super) async fn apply_status(
         "metadata": {"name": policy.name, "namespace": policy.namespace, "uid": info.uid},
         "status": status,
     });
-    let client = client.clone();
-    let name = policy.name.unwrap_or_default();
-    let params = PatchParams::apply(manager).force();
-    let body = Patch::Apply(body);
-    let patched = match policy.namespace {
-        Some(namespace) => {
-            let api = Api::<DeserializeGuard<SidecarPolicy>>::namespaced(client, &namespace);
-            api.patch_status(&name, &params, &body).await.map(drop)
-        }
-        None => {
-            let api = Api::<DeserializeGuard<ClusterSidecarPolicy>>::all(client);
-            api.patch_status(&name, &params, &body).await.map(drop)
-        }
+    let path = match &policy.namespace {
+        Some(namespace) => SidecarPolicy::url_path(&(), Some(namespace)),
+        None => ClusterSidecarPolicy::url_path(&(), None),
     };
-    match patched {
+    let params = PatchParams::apply(manager).force();
+    let request = Request::new(path)
+        .patch_subresource("status", &policy.name.unwrap_or_default(), &params, &Patch::Apply(body))
+        .map_err(kube::Error::BuildRequest)?;
+    // The watch delivers the updated policy, so the response is not parsed.
+    match client.request_text(request).await {
         Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(false),
-        patched => patched.map(|()| true),
+        patched => patched.map(|_| true),
     }
 }
 
