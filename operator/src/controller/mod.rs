@@ -204,6 +204,11 @@ async fn run_as_leader(reconciler: &Arc<Reconciler>) {
                     }
                     jobs.schedule(Job::Reconcile(key), DEBOUNCE_DELAY);
                 }
+                for key in pending.statuses_to_verify {
+                    if !reconciler.has_desired_status(&key) {
+                        jobs.schedule(Job::Reconcile(key), DEBOUNCE_DELAY);
+                    }
+                }
                 for key in pending.policies_to_poll {
                     jobs.schedule(Job::PollSidecars(key), SIDECAR_POLL_DELAY);
                 }

@@ -50,6 +50,8 @@ pub(super) struct StatusWriter {
     repair_recorder: Recorder,
     eviction_enabled: bool,
     last_writes: Mutex<HashMap<ObjectKey, LastStatusWrite>>,
+    /// The latest status of each policy, whether or not it has been written.
+    desired: Mutex<HashMap<ObjectKey, SidecarPolicyStatus>>,
 }
 
 #[derive(Clone)]
@@ -66,7 +68,14 @@ impl StatusWriter {
     pub(super) fn new(client: Client, instance: String, eviction_enabled: bool) -> Self {
         let reporter = Reporter { controller: FIELD_MANAGER.to_owned(), instance: Some(instance) };
         let recorder = Recorder::new(client.clone(), reporter.clone());
-        Self { client, reporter, repair_recorder: recorder, eviction_enabled, last_writes: Mutex::default() }
+        Self {
+            client,
+            reporter,
+            repair_recorder: recorder,
+            eviction_enabled,
+            last_writes: Mutex::default(),
+            desired: Mutex::default(),
+        }
     }
 
     /// Writes the status if it has changed. If the write is rate-limited, returns the delay after which to
@@ -105,8 +114,10 @@ impl StatusWriter {
             rollout: None,
             replacements: Vec::new(),
         };
+        let earlier = self.desired.lock().insert(info.key.clone(), status.clone());
         if observed.is_some_and(|observed| is_up_to_date(observed, &status)) {
-            return Ok(None);
+            // `info` may predate the write of the earlier status, whose watch event has then caused no reconcile.
+            return Ok(earlier.filter(|earlier| *earlier != status).map(|_| MIN_WRITE_INTERVAL));
         }
         if let Some(last_write) = &last_write
             && let Some(wait) = MIN_WRITE_INTERVAL
@@ -128,6 +139,13 @@ impl StatusWriter {
         Ok(None)
     }
 
+    pub(super) fn has_desired_status(&self, info: &PolicyInfo) -> bool {
+        let desired = self.desired.lock();
+        info.status()
+            .zip(desired.get(&info.key))
+            .is_some_and(|(observed, desired)| is_up_to_date(observed, desired))
+    }
+
     /// Publishes an Event saying that an external change to `object` was reverted.
     pub(super) async fn publish_repair(&self, info: &PolicyInfo, object: &str) {
         let note = format!(
@@ -139,6 +157,7 @@ impl StatusWriter {
     /// Drops the state of deleted policies.
     pub(super) fn retain(&self, exists: impl Fn(&ObjectKey) -> bool) {
         self.last_writes.lock().retain(|key, _| exists(key));
+        self.desired.lock().retain(|key, _| exists(key));
     }
 
     fn last_write(&self, info: &PolicyInfo) -> Option<LastStatusWrite> {
@@ -235,6 +254,28 @@ mod tests {
             !is_up_to_date(&status(None), &status(Some(&problem)))
                 && !is_up_to_date(&status(Some(&problem)), &status(None))
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rechecks_count_that_returns_before_cache_has_seen_write() {
+        let index = Index::default();
+        let info = testing::add_policy(&index, "a", "data", "backends: [{addresses: ['10.0.0.1:80']}]");
+        let updates = plan(&info, &index, &testing::context(), None).conditions;
+        let writer = StatusWriter::new(testing::mock_api_server(Vec::new()).0, "one".to_owned(), true);
+        let write = async |info: &PolicyInfo, matched| {
+            tokio::time::advance(MIN_WRITE_INTERVAL).await;
+            let retry =
+                writer.write(info, PodCounts { matched, ..PodCounts::default() }, &updates).await.unwrap();
+            let mut policy = info.policy.as_deref().unwrap().clone();
+            policy.status = writer.last_write(info).unwrap().status;
+            (info.with_policy(policy.into()), retry)
+        };
+        let (one, _) = write(&info, 1).await;
+        let (two, _) = write(&one, 2).await;
+        assert!(writer.has_desired_status(&two) && !writer.has_desired_status(&one));
+        assert_eq!(write(&one, 1).await.1, Some(MIN_WRITE_INTERVAL));
+        assert!(!writer.has_desired_status(&two));
+        assert_eq!(write(&one, 1).await.1, None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -21,6 +21,11 @@ impl Index {
     /// namespace, because any pod there may now match a different one. The same goes for its mesh's mode
     /// and its capture, on which the others' warnings depend.
     pub(crate) fn on_policies_changed(&self, changes: &[CacheChange<PolicyInfo>]) {
+        if let [CacheChange { key, before: Some(before), after: Some(after) }] = changes
+            && before.differs_only_in_counts(after)
+        {
+            return self.work_queue.enqueue_status_check(key.clone());
+        }
         let enforcement = |info: &PolicyInfo| {
             let spec = &info.policy.as_ref().ok()?.spec;
             Some((spec.capture, spec.mesh.as_ref().map(|mesh| mesh.access.mode)))
@@ -285,6 +290,29 @@ mod tests {
 
     fn take_requeued(index: &Index) -> Vec<String> {
         index.work_queue.take_now().policies.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn new_pod_counts_only_get_verified() {
+        let index = Index::default();
+        let info = testing::add_policy(&index, "a", "one", "backends: [{addresses: ['10.0.0.1:80']}]");
+        let mut policy = SidecarPolicy::clone(info.policy.as_ref().unwrap());
+        let mut edit = |edit: fn(&mut SidecarPolicy)| {
+            edit(&mut policy);
+            let change =
+                index.policies.set(info.key.clone(), Some(info.with_policy(Arc::new(policy.clone()))));
+            index.on_policies_changed(&Vec::from_iter(change));
+            let pending = index.work_queue.take_now();
+            (pending.policies.len(), pending.statuses_to_verify.len())
+        };
+        assert_eq!(edit(|policy| policy.status = Some(Default::default())), (1, 0));
+        assert_eq!(edit(|policy| policy.status.as_mut().unwrap().pods.matched = 1), (0, 1));
+        assert_eq!(edit(|policy| policy.status.as_mut().unwrap().observed_generation = Some(2)), (1, 0));
+        assert_eq!(
+            edit(|policy| policy.metadata.annotations = Some([("a".into(), "b".into())].into())),
+            (1, 0)
+        );
+        assert_eq!(edit(|policy| policy.spec.http.clear()), (1, 0));
     }
 
     #[test]

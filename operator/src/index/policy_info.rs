@@ -8,7 +8,7 @@ use std::{
 use crds::{
     names,
     policy::{
-        CapturedName, ClusterSidecarPolicy, HttpDefaults, ServiceReference, SidecarPolicy,
+        CapturedName, ClusterSidecarPolicy, HttpDefaults, PodCounts, ServiceReference, SidecarPolicy,
         SidecarPolicyStatus,
     },
 };
@@ -100,6 +100,19 @@ impl PolicyInfo {
 
     pub fn status(&self) -> Option<&SidecarPolicyStatus> {
         self.policy.as_ref().ok()?.status.as_ref()
+    }
+
+    /// Returns `true` if `other` differs at most in the pod counts and the messages of its status. Nothing depends
+    /// on those, and they change with every pod.
+    pub(super) fn differs_only_in_counts(&self, other: &Self) -> bool {
+        let without_counts = |info: &Self| {
+            let policy = info.policy.as_ref().ok()?;
+            let mut status = SidecarPolicyStatus { pods: PodCounts::default(), ..policy.status.clone()? };
+            status.conditions.iter_mut().for_each(|condition| condition.message.clear());
+            Some((ObjectMeta { resource_version: None, ..policy.metadata.clone() }, status))
+        };
+        matches!((&self.policy, &other.policy), (Ok(own), Ok(other)) if own.spec == other.spec)
+            && without_counts(self).is_some_and(|own| Some(own) == without_counts(other))
     }
 
     /// Returns `true` if both policies select the same pods with the same precedence.

@@ -20,6 +20,8 @@ pub(crate) struct PendingWork {
     pub policies: BTreeSet<ObjectKey>,
     /// Policies whose sidecars should be polled for their running configuration.
     pub policies_to_poll: BTreeSet<ObjectKey>,
+    /// Policies whose status has new counts. They need a reconcile only if these are not the controller's.
+    pub statuses_to_verify: BTreeSet<ObjectKey>,
     pub needs_garbage_collection: bool,
     /// Whether route statuses may need updating.
     pub needs_route_sync: bool,
@@ -42,6 +44,11 @@ impl WorkQueue {
 
     pub(crate) fn enqueue_poll(&self, policies: impl IntoIterator<Item = ObjectKey>) {
         self.pending.lock().policies_to_poll.extend(policies);
+        self.changed.notify_one();
+    }
+
+    pub(super) fn enqueue_status_check(&self, policy: ObjectKey) {
+        self.pending.lock().statuses_to_verify.insert(policy);
         self.changed.notify_one();
     }
 

@@ -199,6 +199,11 @@ impl Reconciler {
         self.config_writer.take_mesh_change(key)
     }
 
+    /// Returns `true` if a SidecarPolicy has the status that its last reconcile computed.
+    pub(super) fn has_desired_status(&self, key: &ObjectKey) -> bool {
+        self.index.policies.get(key).is_some_and(|info| self.status_writer.has_desired_status(&info))
+    }
+
     /// Brings only the ConfigMap of one policy up to date.
     pub(super) async fn write_config(&self, key: &ObjectKey) -> Result<RequeueAction, ReconcileError> {
         let write =
