@@ -13,15 +13,20 @@ use crds::{
     admin::{MAX_REPORTED_ERROR_CHARS, MAX_REPORTED_ERRORS, RejectedConfiguration, SidecarStatus},
     diagnosis::{Code, Origin, SidecarProblem},
 };
-use sidecar_base::problem::Problem;
+use sidecar_base::{
+    housekeeping::{ACTIVE_INTERVAL, record_activity},
+    problem::Problem,
+};
 use sidecar_core::config::KV_STORE_DISPLAY_NAME;
 use tokio::{
-    sync::watch,
+    sync::{Notify, watch},
     time::{self, Instant},
 };
 
 /// The control loop is considered stuck after this long without a heartbeat.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request waits for current problems while the control loop is busy.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The lifecycle phase of the sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,12 +79,10 @@ pub struct SidecarHealth {
     created_at: Instant,
     /// Time of the control loop's last heartbeat, in milliseconds since `created_at`.
     last_heartbeat_ms: AtomicU64,
+    refresh_requested: Notify,
 }
 
 impl SidecarHealth {
-    /// How often the control loop records a heartbeat.
-    pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-
     pub fn new() -> Self {
         let waiting = vec!["no configuration has been loaded yet".to_owned()];
         Self {
@@ -92,6 +95,7 @@ impl SidecarHealth {
             }),
             created_at: Instant::now(),
             last_heartbeat_ms: AtomicU64::new(0),
+            refresh_requested: Notify::new(),
         }
     }
 
@@ -174,18 +178,37 @@ impl SidecarHealth {
 
     /// Returns `true` if the control loop has recorded a heartbeat recently.
     pub(crate) fn is_live(&self) -> bool {
-        let last = self.created_at + Duration::from_millis(self.last_heartbeat_ms.load(Ordering::Relaxed));
-        last.elapsed() < HEARTBEAT_TIMEOUT
+        self.time_since_heartbeat() < HEARTBEAT_TIMEOUT
+    }
+
+    fn time_since_heartbeat(&self) -> Duration {
+        (self.created_at + Duration::from_millis(self.last_heartbeat_ms.load(Ordering::Relaxed))).elapsed()
+    }
+
+    /// Has the control loop publish the current problems, if it has been at rest.
+    pub(super) async fn refresh(&self) {
+        if self.is_started() && self.time_since_heartbeat() > ACTIVE_INTERVAL {
+            let mut problems = self.problems.subscribe();
+            self.refresh_requested.notify_one();
+            let _ = time::timeout(REFRESH_TIMEOUT, problems.changed()).await;
+        }
+    }
+
+    pub(crate) async fn wait_for_refresh_request(&self) {
+        self.refresh_requested.notified().await;
     }
 
     /// Runs `work` to completion and records heartbeats in the meantime.
     pub(crate) async fn run_with_heartbeat<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
-        let mut ticks = time::interval(Self::HEARTBEAT_INTERVAL);
+        let mut ticks = time::interval(ACTIVE_INTERVAL);
         loop {
             tokio::select! {
                 output = &mut work => return output,
-                _ = ticks.tick() => self.record_heartbeat(),
+                _ = ticks.tick() => {
+                    self.record_heartbeat();
+                    record_activity();
+                }
             }
         }
     }

@@ -89,6 +89,9 @@ impl AdminEndpoints {
             // After a timeout, the response lists the conditions that startup is waiting for.
             let _ = timeout(STARTUP_PROBE_WAIT_TIMEOUT, startup).await;
         }
+        if path != "/live" {
+            self.health.refresh().await;
+        }
         self.respond(method, path, caller)
     }
 
@@ -289,6 +292,21 @@ mod tests {
 
         health.set_phase(LifecyclePhase::Draining);
         assert_eq!(probe("kube-probe/1.37").await, (StatusCode::SERVICE_UNAVAILABLE, Duration::ZERO));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn status_of_resting_sidecar_is_current() {
+        let health = Arc::new(SidecarHealth::new());
+        let endpoints = AdminEndpoints::new(health.clone(), Registry::default());
+        health.set_phase(LifecyclePhase::Started);
+        tokio::spawn(async move {
+            health.wait_for_refresh_request().await;
+            health.set_problems(file_problem("file a is missing"));
+        });
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let request = Request::get(STATUS_PATH).body(()).unwrap();
+        let status = body(endpoints.serve(&request, AdminCaller::Remote).await).await;
+        assert!(status.contains("file a is missing"), "{status}");
     }
 
     #[tokio::test]

@@ -25,6 +25,7 @@ use prometheus_client::{
 use schedule::RenewalSchedule;
 use sidecar_base::{
     clock::now,
+    housekeeping::record_activity,
     problem::Problem,
     watched_file::{FileMonitor, StableReader},
 };
@@ -190,7 +191,7 @@ impl IdentityManager {
     pub async fn run(self) {
         let mut requirement = self.0.requirement.subscribe();
         let mut schedule = RenewalSchedule::default();
-        let mut monitor = FileMonitor::default();
+        let mut monitor = FileMonitor::for_injected_files();
         let mut last_error = LastLoggedError::default();
         loop {
             let is_tick = tokio::select! {
@@ -216,6 +217,9 @@ impl IdentityManager {
             let needs_bundle = current.as_ref().is_none_or(|current| current.roots().is_empty())
                 && since.elapsed() < CA_BUNDLE_WAIT_TIMEOUT;
             let trust_domain = issuer.map(|settings| settings.trust_domain.as_str());
+            if !is_externally_managed && schedule.is_due_soon(certificate) {
+                record_activity();
+            }
             if is_externally_managed || needs_bundle || !schedule.is_due(certificate, trust_domain) {
                 continue;
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use sidecar_base::clock::now;
+use sidecar_base::{clock::now, housekeeping::REST_INTERVAL};
 use sidecar_net::tls::IdentityCertificate;
 use tokio::time::Instant;
 
@@ -58,6 +58,13 @@ impl RenewalSchedule {
             }
         };
         now() >= renewal
+    }
+
+    /// Returns `true` if a request or a retry may become due before a sidecar at rest would check again.
+    pub(super) fn is_due_soon(&self, certificate: Option<&IdentityCertificate>) -> bool {
+        let renewal = self.expiry_and_renewal_time.filter(|_| certificate.is_some());
+        renewal.is_none_or(|(_, renew_at)| now() + REST_INTERVAL.as_secs() as i64 >= renew_at)
+            && self.earliest_next_request.is_none_or(|earliest| earliest <= Instant::now() + REST_INTERVAL)
     }
 
     pub(super) fn record_success(&mut self) {

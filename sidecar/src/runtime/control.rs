@@ -3,7 +3,7 @@
 
 use std::{mem, net::SocketAddr, sync::Arc, time::Duration};
 
-use sidecar_base::ticks::aligned_interval;
+use sidecar_base::housekeeping::{HousekeepingTimer, record_activity};
 use sidecar_core::{
     config::{
         RuntimeConfig,
@@ -82,7 +82,7 @@ impl ControlLoop {
         if let Some(mesh) = &mut self.services.listeners.mesh {
             mesh.follow_access_rules(updates, Arc::clone(&self.services.state), self.selector.admin_address);
         }
-        let mut heartbeat = aligned_interval(SidecarHealth::HEARTBEAT_INTERVAL);
+        let mut heartbeat = HousekeepingTimer::default();
         let mut leaving = false;
         let mut has_reloaded = false;
         loop {
@@ -98,10 +98,18 @@ impl ControlLoop {
                     if mem::take(&mut has_reloaded) {
                         sidecar_base::release_free_memory();
                     }
+                    if !self.health.is_started() || self.services.listeners.failures.will_retry() {
+                        record_activity();
+                    }
+                }
+                () = self.health.wait_for_refresh_request() => {
+                    self.health.record_heartbeat();
+                    self.update_health();
                 }
                 Some(update) = updates.recv() => {
                     self.handle_update(update).await?;
                     has_reloaded = true;
+                    record_activity();
                 }
                 Some(event) = self.services.listeners.next_mesh_event() => {
                     self.services.listeners.handle_mesh_event(event);

@@ -1,7 +1,15 @@
-//! A sidecar without traffic wakes only its control thread.
+//! A sidecar without traffic sleeps, but still reacts to changes.
 
-use std::{collections::BTreeMap, fs, path::PathBuf, thread, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs,
+    net::TcpStream,
+    path::PathBuf,
+    thread,
+    time::{Duration, Instant},
+};
 
+use sidecar_base::housekeeping::REST_INTERVAL;
 use testkit::{
     Sidecar, free_port, get,
     program::{Backend, config_with_http_listeners, http_listener_yaml},
@@ -16,12 +24,12 @@ fn workers_and_file_polls_stop_at_rest_and_resume() {
     let first = Backend::start("first");
     let second = Backend::start("second");
     let tcp = format!(
-        "tcp: [{{name: db, port: {}, backends: [{{addresses: ['{}']}}]}}]",
+        "tcp: [{{name: db, port: {}, backends: [{{addresses: ['{}']}}], health: {{interval: 5m}}}}]",
         free_port(),
         first.address
     );
     let config = |port, backend: &Backend| {
-        let listener = http_listener_yaml("web", port, &[backend.address]) + "  timeouts: {keepAlive: 2s}\n";
+        let listener = listener(port, backend) + "  timeouts: {keepAlive: 2s}\n";
         config_with_http_listeners(&[listener]) + &tcp
     };
     let sidecar = Sidecar::with_config(|port| config(port, &first));
@@ -33,6 +41,27 @@ fn workers_and_file_polls_stop_at_rest_and_resume() {
     wait_until_at_rest(&sidecar);
 }
 
+#[test]
+fn changed_file_ends_rest() {
+    let backend = Backend::start("web");
+    let config = |port| config_with_http_listeners(&[listener(port, &backend)]);
+    let sidecar = Sidecar::with_config(config);
+    let started = Instant::now();
+    wait_until_at_rest(&sidecar);
+    // Write just after a tick, so that the next one would be too late.
+    let period = REST_INTERVAL.as_secs();
+    thread::sleep(Duration::from_secs(period - started.elapsed().as_secs() % period));
+    let port = free_port();
+    sidecar.write_config(&config(port));
+    let connect = || Ok(TcpStream::connect(("127.0.0.1", port)).ok());
+    retry_with_timeout(REST_INTERVAL * 4 / 5, "the new port is open", connect).unwrap();
+}
+
+/// Health checks continue at rest, so they are made rare.
+fn listener(port: u16, backend: &Backend) -> String {
+    http_listener_yaml("web", port, &[backend.address]) + "  health: {interval: 5m}\n"
+}
+
 fn wait_until_at_rest(sidecar: &Sidecar) {
     let is_quiet = || {
         let before = context_switches(sidecar);
@@ -40,18 +69,18 @@ fn wait_until_at_rest(sidecar: &Sidecar) {
         thread::sleep(QUIET_PERIOD);
         Ok((context_switches(sidecar) == before).then_some(()))
     };
-    retry_with_timeout(Duration::from_secs(60), "only the control thread runs", is_quiet).unwrap();
+    retry_with_timeout(Duration::from_secs(60), "no thread runs", is_quiet).unwrap();
 }
 
-/// Returns the counter of each thread except the main one.
+/// Returns the counter of each thread.
 fn context_switches(sidecar: &Sidecar) -> BTreeMap<PathBuf, String> {
-    let id = sidecar.id().to_string();
+    let id = sidecar.id();
     let threads = fs::read_dir(format!("/proc/{id}/task")).unwrap().flatten().map(|entry| entry.path());
     let counter = |thread: PathBuf| {
         let status = fs::read_to_string(thread.join("status")).ok()?;
         Some((thread, status.lines().find(|line| line.starts_with("voluntary_ctxt_switches"))?.to_owned()))
     };
-    threads.filter(|thread| !thread.ends_with(&id)).filter_map(counter).collect()
+    threads.filter_map(counter).collect()
 }
 
 fn has_connection_to(backend: &Backend) -> bool {

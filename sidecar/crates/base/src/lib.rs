@@ -3,6 +3,7 @@
 pub mod backoff;
 pub mod clock;
 pub mod disk;
+pub mod housekeeping;
 pub mod minute_window;
 pub mod problem;
 pub mod system;

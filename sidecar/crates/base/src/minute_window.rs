@@ -22,7 +22,7 @@ impl<const N: usize> MinuteWindow<N> {
         Self { totals, steps: VecDeque::new() }
     }
 
-    /// Takes the current totals, and returns their increases. Call this about once a second.
+    /// Takes the current totals, and returns their increases. Call this every few seconds.
     pub fn update(&mut self, totals: [u64; N]) -> [u64; N] {
         if totals != self.totals && self.steps.back().is_none_or(|(start, _)| start.elapsed() >= STEP) {
             self.steps.push_back((Instant::now(), self.totals));

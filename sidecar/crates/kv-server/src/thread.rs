@@ -9,7 +9,7 @@ use std::{
 };
 
 use gossip::{Node, Replicas, WaitProgress, WriteCondition, WriteError, WriteWait};
-use sidecar_base::watched_file::FILE_POLL_INTERVAL;
+use sidecar_base::{housekeeping::record_activity, watched_file::FILE_POLL_INTERVAL};
 use sidecar_net::{
     WorkerQueue,
     memory::{self, MemoryLevel},
@@ -17,7 +17,7 @@ use sidecar_net::{
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::spawn_local,
-    time::{MissedTickBehavior, interval, sleep},
+    time::{Instant, sleep},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -31,8 +31,8 @@ use super::{
     snapshotter::Snapshotter,
 };
 
-/// How often the store's status is published.
-const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// Just below the shortest gossip round, so that each round publishes the store's status.
+const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(750);
 
 /// Delay before listing a prefix after a change, so that related changes are coalesced.
 const LISTING_DEBOUNCE: Duration = Duration::from_millis(100);
@@ -137,7 +137,7 @@ pub(super) async fn run(
     readiness: watch::Sender<bool>,
 ) {
     let peers = PeerManager::new(Rc::clone(&local));
-    let _tick_task = AbortOnDropHandle::new(spawn_local(Rc::clone(&peers).run()));
+    let _tick_task = AbortOnDropHandle::new(spawn_local(run_timers(Rc::clone(&local), Rc::clone(&peers))));
     let is_fully_loaded =
         settings.snapshot.is_none() || directory.as_ref().is_some_and(SnapshotDir::has_loaded_all_snapshots);
     let mut thread = StoreThread {
@@ -151,31 +151,36 @@ pub(super) async fn run(
     };
     thread.configure_snapshots(settings.snapshot.clone(), directory);
     thread.apply(settings).await;
+    local.publish_status();
     let (lifecycle_tx, lifecycle_rx) = mpsc::unbounded_channel();
     let _lifecycle_task = AbortOnDropHandle::new(spawn_local(thread.run(lifecycle_rx)));
     let _readiness_task =
         AbortOnDropHandle::new(spawn_local(publish_readiness(Rc::clone(&local), readiness)));
-    let mut status_timer = interval(STATUS_INTERVAL);
-    status_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last_revision = 0;
-    loop {
-        tokio::select! {
-            command = commands.recv() => match command {
-                Some(command) => handle_command(&local, &peers, &lifecycle_tx, command),
-                None => return,
-            },
-            _ = status_timer.tick() => {
-                local.publish_status();
-                peers.diagnose_isolation();
-                // Each thread has its own heap, and the memory monitor does not reach this one.
-                let revision = local.node().revision();
-                if revision != last_revision || memory::level() > MemoryLevel::Normal {
-                    sidecar_base::release_free_memory();
-                }
-                last_revision = revision;
-            }
-        }
+    while let Some(command) = commands.recv().await {
+        handle_command(&local, &peers, &lifecycle_tx, command);
     }
+}
+
+/// Runs the node's timers. The status is published along with them, which saves an idle store a wakeup.
+async fn run_timers(local: Rc<LocalStore>, peers: Rc<PeerManager>) {
+    let mut publish_at = Instant::now();
+    let mut last_revision = 0;
+    let publish_if_due = || {
+        if Instant::now() < publish_at {
+            return;
+        }
+        publish_at = Instant::now() + MIN_STATUS_INTERVAL;
+        local.publish_status();
+        peers.diagnose_isolation();
+        let revision = local.node().revision();
+        if revision != last_revision || memory::level() > MemoryLevel::Normal {
+            // The memory monitor must learn the store's size. It does not reach this thread's heap.
+            record_activity();
+            sidecar_base::release_free_memory();
+        }
+        last_revision = revision;
+    };
+    Rc::clone(&peers).run(publish_if_due).await;
 }
 
 /// Executes a command. Failures to reply are ignored, since the caller may have given up.

@@ -18,7 +18,7 @@ use crds::mesh::{
     lookup::{LookupAnswer, LookupKey, MAX_EMPTY_SERVICE_PORTS},
 };
 use parking_lot::Mutex;
-use sidecar_base::ticks::aligned_interval;
+use sidecar_base::ticks::next_tick;
 use sidecar_net::{
     ConnectTarget,
     limits::LogThrottle,
@@ -26,8 +26,13 @@ use sidecar_net::{
     probe_half_open, wildcard_address,
 };
 use socket2::{Domain, Socket, Type};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 
+/// How often the kernel is updated while none of its entries can expire.
+const IDLE_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_DIRECT_DESTINATIONS: usize = 1024;
 /// The sidecar cannot see whether a direct destination is still in use, so it is redirected again after this time.
 const DIRECT_LIFETIME: Duration = Duration::from_secs(3600);
@@ -49,6 +54,8 @@ pub(super) struct KernelDestinations {
     lookups: Arc<Lookups>,
     empty_services: Subscription,
     sets: Mutex<Sets>,
+    /// Notified for each entry that expires, or that could not be sent.
+    repeat_needed: Notify,
     log_throttle: LogThrottle,
 }
 
@@ -74,6 +81,7 @@ impl KernelDestinations {
             lookups,
             empty_services,
             sets: Mutex::default(),
+            repeat_needed: Notify::new(),
             log_throttle: LogThrottle::default(),
         }))
     }
@@ -81,12 +89,14 @@ impl KernelDestinations {
     /// Keeps the kernel up to date until the future is dropped.
     pub(super) async fn run(self: Arc<Self>) {
         let mut changes = self.lookups.changes();
-        let mut repeat = aligned_interval(Duration::from_secs(DESTINATION_TIMEOUT.as_secs() / 3));
+        let mut repeat_at = next_tick(IDLE_REPEAT_INTERVAL);
         self.update_kernel();
         loop {
             tokio::select! {
                 _ = changes.changed() => self.update_kernel(),
-                _ = repeat.tick() => {
+                () = self.repeat_needed.notified() => repeat_at = repeat_at.min(next_tick(DESTINATION_TIMEOUT / 3)),
+                () = sleep_until(repeat_at) => {
+                    repeat_at = next_tick(IDLE_REPEAT_INTERVAL);
                     self.update_kernel();
                     self.sets.lock().in_kernel.iter().for_each(|(address, action)| self.send(*address, *action));
                 }
@@ -217,7 +227,12 @@ impl KernelDestinations {
 
     fn send(&self, address: SocketAddr, action: SocketPriority) {
         let socket = Socket::new(Domain::for_address(address), Type::DGRAM.nonblocking(), None);
-        match socket.and_then(|socket| socket.set_priority(action as u32).map(|()| socket)) {
+        let socket = socket.and_then(|socket| socket.set_priority(action as u32).map(|()| socket));
+        let is_permanent = address.ip().is_loopback() && address.port() == ALL_FORWARDED_PORTS;
+        if socket.is_err() || !is_permanent {
+            self.repeat_needed.notify_one();
+        }
+        match socket {
             // This always fails, because the rule drops the datagram.
             Ok(socket) => drop(socket.send_to(&[], &address.into())),
             Err(error) if self.log_throttle.should_log() => {

@@ -29,11 +29,11 @@ use std::{
 use crds::{config, names::MESH_REDIRECT_PORT, units::HttpUrl};
 use futures::future::join_all;
 use prometheus_client::registry::Registry;
-use sidecar_base::ticks::aligned_interval;
+use sidecar_base::{housekeeping::HousekeepingTimer, ticks::aligned_interval};
 use sidecar_core::{config::source::ConfigUpdate, kubernetes::LookupStream, state::StateDir};
 use sidecar_net::{
     BindError, ConnectionFeeder, FeederSocket, Keepalive, ListenSocket, Workers, memory,
-    mesh::{EdgeTable, Lookups, TunnelSet},
+    mesh::{EdgeTable, Lookups},
     tls::WorkloadIdentity,
 };
 use tokio::sync::{Mutex, mpsc};
@@ -197,14 +197,16 @@ fn open_redirect_sockets(
 
 /// Sweeps the open tunnels and takes the snapshots for the traffic report, until it is dropped.
 async fn monitor(state: Arc<MeshState>) {
-    let mut sweep = aligned_interval(TunnelSet::SWEEP_INTERVAL);
+    let mut sweep = HousekeepingTimer::default();
+    let mut answers = state.lookups.changes();
     let mut snapshot = aligned_interval(EdgeTable::SNAPSHOT_INTERVAL);
     loop {
         tokio::select! {
-            _ = sweep.tick() => {
+            Ok(()) = answers.changed() => sweep.stay_active(),
+            interval = sweep.tick() => {
                 inbound::verify_open_tunnels(&state);
-                state.server.tunnels().sweep(memory::level(), &state.lookups);
-                state.client.sweep();
+                state.server.tunnels().sweep(interval, memory::level(), &state.lookups);
+                state.client.sweep(interval);
             }
             _ = snapshot.tick() => state.edges.take_snapshot(bypass::sample(&state).await),
         }

@@ -12,7 +12,7 @@ use std::{
 
 use crds::units::Address;
 use rustix::net::{SocketFlags, accept_with};
-use sidecar_base::system::readiness;
+use sidecar_base::{housekeeping::record_activity, system::readiness};
 use tokio::{
     io::{Interest, unix::AsyncFd},
     net::UnixStream,
@@ -176,6 +176,7 @@ impl Acceptor {
         else {
             return;
         };
+        record_activity();
         let level = admission_level(worker.connections());
         let slot = ConnectionPermit {
             arrived_during_overload: level >= MemoryLevel::Full,

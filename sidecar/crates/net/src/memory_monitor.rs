@@ -3,8 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use sidecar_base::{release_free_memory, ticks::next_tick};
-use tokio::time::sleep_until;
+use sidecar_base::{housekeeping::HousekeepingTimer, release_free_memory};
 
 use crate::{
     Worker, buffer,
@@ -12,20 +11,21 @@ use crate::{
     socket_buffers,
 };
 
-const INTERVAL: Duration = Duration::from_secs(1);
 /// How long releases continue after a shortage, while its connections close.
 const RELEASE_PERIOD: Duration = Duration::from_secs(120);
 
 /// Runs until the future is dropped.
 pub async fn run(workers: Vec<Worker>) {
     let mut release_until = Instant::now();
+    let mut timer = HousekeepingTimer::default();
     loop {
-        sleep_until(next_tick(INTERVAL)).await;
+        timer.tick().await;
         socket_buffers::reclaim_idle(BUDGET.take_starvation_flag());
         if memory::refresh_level() > MemoryLevel::Normal {
             release_until = Instant::now() + RELEASE_PERIOD;
         }
         if Instant::now() < release_until {
+            timer.stay_active();
             // Each thread has its own heap.
             workers.iter().for_each(|worker| worker.run(release_thread_memory));
         }

@@ -7,12 +7,7 @@ use crds::{
     units::HttpUrl,
 };
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
-use sidecar_base::{
-    problem::Problem,
-    ticks::aligned_interval,
-    watched_file::{self, FILE_POLL_INTERVAL},
-    weak_map::WeakMap,
-};
+use sidecar_base::{housekeeping::HousekeepingTimer, problem::Problem, watched_file, weak_map::WeakMap};
 use sidecar_net::{
     dns::{DnsResolver, SystemDns},
     remote::RemoteEndpoint,
@@ -107,20 +102,18 @@ impl JwksRegistry {
 
     async fn run_fetch_loop(&self) {
         let mut fetches = JoinSet::new();
-        let mut ticks = aligned_interval(FILE_POLL_INTERVAL);
+        let mut ticks = HousekeepingTimer::default();
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
                 () = self.0.fetch_needed.notified() => {}
                 Some(_) = fetches.join_next() => continue,
             }
-            for source in self
-                .0
-                .sources
-                .live_values()
-                .into_iter()
-                .filter(|source| source.try_start_fetch(Instant::now()))
-            {
+            let sources = self.0.sources.live_values();
+            if sources.iter().any(|source| source.path().is_none()) {
+                ticks.stay_active();
+            }
+            for source in sources.into_iter().filter(|source| source.try_start_fetch(Instant::now())) {
                 fetches.spawn(async move { source.fetch().await });
             }
         }

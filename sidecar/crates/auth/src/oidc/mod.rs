@@ -47,8 +47,8 @@ use futures::{
 };
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Registry};
 use sidecar_base::{
+    housekeeping::HousekeepingTimer,
     problem::{Problem, REPORT_BUG_REMEDY},
-    ticks::aligned_interval,
     watched_file::{self, sha256_digest},
     weak_map::WeakMap,
 };
@@ -197,10 +197,13 @@ impl OidcClients {
     }
 
     async fn retry_discoveries(&self) {
-        let mut ticks = aligned_interval(watched_file::FILE_POLL_INTERVAL);
+        let mut ticks = HousekeepingTimer::default();
         loop {
             ticks.tick().await;
             let clients = self.clients.live_values();
+            if clients.iter().any(|oidc| oidc.issuer.discovery_error().is_some()) {
+                ticks.stay_active();
+            }
             clients
                 .iter()
                 .filter(|oidc| oidc.issuer.is_discovery_retry_due())

@@ -1,11 +1,12 @@
 //! Hot reloading of files referenced by the configuration. Each file is read with a size limit and parsed
 //! into a snapshot.
 //!
-//! Files are checked by path every second, because a Secret volume is updated by swapping symlinks instead of
+//! Files are checked by path, because a Secret volume is updated by swapping symlinks instead of
 //! by writing. Invalid contents are logged once and never replace valid ones. A file is not read while it is
 //! being written.
 
 mod monitor;
+mod notifier;
 mod set;
 mod stable;
 

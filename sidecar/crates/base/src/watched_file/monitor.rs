@@ -1,7 +1,4 @@
-//! Decides when files must be read again, so that an unchanged file costs only one `stat` per second.
-//!
-//! inotify would be cheaper still, but a node allows only 128 instances per user by default. The sidecars would
-//! take them from the applications that share their user ID.
+//! Decides when files must be read again, so that an unchanged file costs only one `stat` per housekeeping tick.
 
 use std::{
     fs,
@@ -13,14 +10,14 @@ use std::{
 use rustix::fs::statfs;
 use tokio::time::{Instant, sleep_until};
 
-use super::{FILE_POLL_INTERVAL, FileVersion, open_regular_file, run_poll};
-use crate::ticks::next_tick;
+use super::{FILE_POLL_INTERVAL, FileVersion, notifier, open_regular_file, run_poll};
+use crate::housekeeping::HousekeepingTimer;
 
 /// The first poll sees a change, the second reads the finished file, and the third reports invalid contents.
 const POLLS_PER_CHANGE: u8 = 3;
 
 /// Unchanged files are still read this often, because a write through `mmap` may leave their metadata as it was.
-const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The `statfs` types of tmpfs, overlayfs, ext4, XFS, Btrfs and ZFS. On these, `stat` is current and never waits
 /// for a server.
@@ -35,14 +32,26 @@ pub struct FileMonitor {
     versions: Option<Vec<Option<FileVersion>>>,
     polls_since_change: u8,
     last_poll: Option<Instant>,
+    timer: HousekeepingTimer,
+    is_notified_of_changes: bool,
+    tolerates_delay: bool,
 }
 
 impl FileMonitor {
+    /// Creates a monitor for the configuration or the identity. In a pod, these are written by the sidecar itself or
+    /// by the kubelet, which takes far longer to update a volume than a sidecar at rest takes to notice.
+    pub fn for_injected_files() -> Self {
+        Self { tolerates_delay: notifier::is_in_pod(), ..Self::default() }
+    }
+
     /// Waits until the next call of [`Self::needs_poll`] is due.
-    pub async fn tick(&self) {
+    pub async fn tick(&mut self) {
+        if !self.is_notified_of_changes && !self.tolerates_delay {
+            self.timer.stay_active();
+        }
         match self.last_poll {
             None => {}
-            Some(_) if self.is_settled() => sleep_until(next_tick(FILE_POLL_INTERVAL)).await,
+            Some(_) if self.is_settled() => drop(self.timer.tick().await),
             // A file counts as complete if two polls see the same version, so they must be a whole interval apart.
             Some(last_poll) => sleep_until(last_poll + FILE_POLL_INTERVAL).await,
         }
@@ -58,9 +67,12 @@ impl FileMonitor {
         }
         self.last_poll = Some(Instant::now());
         self.paths.clone_from(&paths);
-        let inspect =
-            move || paths.iter().all(|path| has_reliable_metadata(path)).then(|| versions_of(&paths));
-        let versions = run_poll(inspect).await.flatten();
+        let inspect = move || {
+            let is_reliable = paths.iter().all(|path| has_reliable_metadata(path));
+            is_reliable.then(|| (paths.iter().all(|path| notifier::watch(path)), versions_of(&paths)))
+        };
+        let (is_watched, versions) = run_poll(inspect).await.flatten().unzip();
+        self.is_notified_of_changes = is_watched == Some(true);
         let is_unchanged = has_same_paths && versions.is_some() && versions == self.versions;
         self.polls_since_change = if is_unchanged { self.polls_since_change.saturating_add(1) } else { 1 };
         self.versions = versions;
@@ -102,10 +114,11 @@ mod tests {
 
     use super::*;
 
-    /// Returns the number of polls in the next ticks.
+    /// Returns the number of polls in the next ticks, which are a second apart.
     async fn count_polls(monitor: &mut FileMonitor, paths: &[&Path], ticks: u32) -> u32 {
         let mut polls = 0;
         for _ in 0..ticks {
+            monitor.timer.stay_active();
             monitor.tick().await;
             polls += u32::from(monitor.needs_poll(paths.iter().map(PathBuf::from).collect()).await);
         }
@@ -136,8 +149,22 @@ mod tests {
             assert_eq!(count_polls(&mut monitor, &[&file], 20).await, 0, "{name}");
         }
         assert_eq!(count_polls(&mut monitor, &[&link], 20).await, 3, "another path");
-        assert_eq!(count_polls(&mut monitor, &[&link], 120).await, 2, "one poll per minute");
-        assert_eq!(count_polls(&mut monitor, &[], 120).await, 3, "no paths");
+        assert_eq!(count_polls(&mut monitor, &[&link], 600).await, 2, "one poll every five minutes");
+        assert_eq!(count_polls(&mut monitor, &[], 600).await, 3, "no paths");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn does_not_rest_without_notifications() {
+        let start = Instant::now();
+        let mut monitor = FileMonitor {
+            last_poll: Some(start),
+            polls_since_change: POLLS_PER_CHANGE,
+            ..Default::default()
+        };
+        for _ in 0..10 {
+            monitor.tick().await;
+        }
+        assert_eq!(start.elapsed(), 10 * FILE_POLL_INTERVAL);
     }
 
     #[tokio::test(start_paused = true)]

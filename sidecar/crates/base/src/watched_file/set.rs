@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use super::StableReader;
-use crate::problem::Problem;
+use crate::{housekeeping::record_activity, problem::Problem};
 
 /// The errors of failed reloads. Each ends when its files are valid again, or no longer in use.
 static RELOAD_FAILURES: Mutex<Vec<Weak<ReloadFailure>>> = Mutex::new(Vec::new());
@@ -72,6 +72,8 @@ impl<T, F: Copy + Eq> WatchedFiles<T, F> {
             reported_invalid_fingerprint: None,
             failure: None,
         };
+        // The next tick starts to watch the files.
+        record_activity();
         Self { paths, policy, value: ArcSwap::from_pointee(value), state: Mutex::new(state) }
     }
 
@@ -105,6 +107,7 @@ impl<T, F: Copy + Eq> WatchedFiles<T, F> {
         match (&result, self.policy) {
             (Ok(value), _) => {
                 self.value.store(Arc::clone(value));
+                record_activity();
                 state.mark_loaded(fingerprint);
             }
             (Err(_), ReloadErrorPolicy::OnFirstPoll) => {

@@ -50,7 +50,7 @@ impl ListenerDiagnosis {
         &self.subject
     }
 
-    /// Returns at most one problem per code. Call this about once a second, because that is how calls get their time.
+    /// Returns at most one problem per code. Call this on each housekeeping tick, which gives the calls their time.
     pub fn problems<'a, D>(
         &self,
         pickers: &[Arc<BackendPicker<D>>],

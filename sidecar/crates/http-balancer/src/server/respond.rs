@@ -6,6 +6,7 @@ use std::{future::poll_fn, pin::pin, rc::Rc, task::Poll};
 use http::StatusCode;
 use http2::Reason;
 use sidecar_auth::AuthMethod;
+use sidecar_base::housekeeping::record_activity;
 use sidecar_http_types::{
     message::{BadRequest, Framing, GrpcStatus, RequestEdits, RequestHead, ResponseHead},
     peer::DownstreamPeer,
@@ -117,6 +118,7 @@ async fn handle_request(
     connection: &mut ServerConnection,
     buffers: &mut RequestBuffers,
 ) -> NextAction {
+    record_activity();
     let RequestBuffers { request, response, changes } = buffers;
     mesh_access::decline_optional_upgrade(&connection.downstream.context.peer, request);
     let request = &*request;

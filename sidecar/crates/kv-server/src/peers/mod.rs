@@ -77,8 +77,9 @@ impl PeerManager {
         })
     }
 
-    /// Drives the node's timers, and disconnects peers that are no longer trusted. Never returns.
-    pub(super) async fn run(self: Rc<Self>) {
+    /// Drives the node's timers, and disconnects peers that are no longer trusted. Never returns. `after_tick` runs
+    /// at least once per gossip round.
+    pub(super) async fn run(self: Rc<Self>, mut after_tick: impl FnMut()) {
         let peers = Rc::clone(&self);
         let enforcing = Rc::clone(&self.authorized_connections)
             .enforce(move || peers.network.borrow().as_ref()?.trust().client_policy());
@@ -87,6 +88,7 @@ impl PeerManager {
             self.local_store.wait_for_tick().await;
             self.local_store.node().tick(self.local_store.now());
             self.process_outputs();
+            after_tick();
             // The node works in small steps; let other tasks run between them.
             yield_now().await;
         }

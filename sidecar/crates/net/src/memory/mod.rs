@@ -19,7 +19,7 @@ use std::{
 
 use crds::diagnosis::{Code, SidecarProblem};
 use parking_lot::Mutex;
-use sidecar_base::minute_window::MinuteWindow;
+use sidecar_base::{housekeeping::record_activity, minute_window::MinuteWindow};
 
 use self::cgroup::{MemoryCgroup, own_anonymous_bytes};
 pub use self::{
@@ -93,6 +93,9 @@ pub fn refresh_level() -> MemoryLevel {
         PERCENT_USED.store((used * 100 / limit).min(100) as u8, Ordering::Relaxed);
         let headroom = high_threshold(limit).saturating_sub(used);
         BUDGET.update(limit as usize, headroom as usize);
+        if headroom == 0 || BUDGET.is_contended() {
+            record_activity();
+        }
         // Usage grows by no more than about a byte per nanosecond. Near the limit, each level must be seen in time.
         let interval = Duration::from_nanos(headroom.max(limit.saturating_sub(used) / 8));
         *next = Some(Instant::now() + interval.clamp(MIN_MEASURE_INTERVAL, MAX_MEASURE_INTERVAL));

@@ -92,9 +92,9 @@ impl TunnelClient {
         &self.pool.dialer.tunnels
     }
 
-    /// Closes and forgets idle tunnels. Call this once per [`TunnelSet::SWEEP_INTERVAL`].
-    pub fn sweep(&self) {
-        self.tunnels().sweep(memory::level(), &self.lookups);
+    /// Closes and forgets idle tunnels. `interval` is the time since the last call.
+    pub fn sweep(&self, interval: Duration) {
+        self.tunnels().sweep(interval, memory::level(), &self.lookups);
         self.pool.sweep();
     }
 

@@ -19,6 +19,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use sidecar_base::housekeeping::record_activity;
 
 pub(crate) use self::receive::set_initial_receive_buffer;
 use self::{receive::ReceiveBuffer, send::SendBuffer};
@@ -124,6 +125,7 @@ impl SocketBuffers {
         progress: &Progress,
         resize: impl FnOnce(&mut SizedSocket, Instant, u64) -> io::Result<usize>,
     ) {
+        record_activity();
         memory::refresh_level();
         let shared = self.sized(socket);
         let mut sized = shared.lock();

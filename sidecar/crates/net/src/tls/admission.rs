@@ -13,18 +13,12 @@ use std::{
 };
 
 use rustls::{CertificateError, Error, pki_types::CertificateDer};
-use sidecar_base::ticks::next_tick;
+use sidecar_base::housekeeping::HousekeepingTimer;
 use slab::Slab;
-use tokio::{
-    sync::Notify,
-    task::yield_now,
-    time::{Instant, sleep_until},
-};
+use tokio::{sync::Notify, task::yield_now, time::Instant};
 
 use super::client_policy::{ClientPolicy, ClientPolicyId, PresentedCredentials};
 use crate::limits::LogThrottle;
-
-const POLICY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks whether the client of one connection is still allowed.
 #[derive(Debug, Default)]
@@ -130,11 +124,15 @@ impl ClientAuthRegistry {
 
     /// Enforces the listener's current policy until the future is dropped.
     pub async fn enforce(self: Rc<Self>, current_policy: impl Fn() -> Option<ClientPolicy>) {
+        let mut timer = HousekeepingTimer::default();
         loop {
             if self.entries.borrow().is_empty() {
                 self.registered.notified().await;
             }
-            sleep_until(next_tick(POLICY_POLL_INTERVAL)).await;
+            if self.enforced_policy.get().is_none() {
+                timer.stay_active();
+            }
+            timer.tick().await;
             let mut policy = current_policy();
             let id = policy.as_ref().map(ClientPolicy::id);
             if self.enforced_policy.replace(Some(id)) == Some(id) {

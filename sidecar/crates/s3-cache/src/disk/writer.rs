@@ -52,6 +52,10 @@ const MAX_QUEUED_SYNCS: usize = 4;
 
 /// How often the index of the active segment is saved and the limits are checked.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval once nothing has been written for `IDLE_PERIOD`. It still frees space before the kubelet, which
+/// checks the disk every 10 s, would evict a pod.
+const IDLE_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+const IDLE_PERIOD: Duration = Duration::from_secs(30);
 
 pub(super) enum Command {
     Write(Chunk),
@@ -145,15 +149,24 @@ impl Writer {
         let _ = self.open_slot();
         self.store.is_loaded.send_replace(true);
         let mut maintenance_at = Instant::now();
+        let mut last_write = Instant::now();
         loop {
             if maintenance_at <= Instant::now() {
                 self.run_maintenance();
-                maintenance_at = Instant::now() + MAINTENANCE_INTERVAL;
+                let is_idle = last_write.elapsed() >= IDLE_PERIOD;
+                maintenance_at =
+                    Instant::now() + if is_idle { IDLE_MAINTENANCE_INTERVAL } else { MAINTENANCE_INTERVAL };
             }
             self.record_heartbeat();
+            let command = queue.recv_timeout(maintenance_at.saturating_duration_since(Instant::now()));
+            self.record_heartbeat();
             // Replies fail only if nobody waits for them any more.
-            match queue.recv_timeout(maintenance_at.saturating_duration_since(Instant::now())) {
-                Ok(Command::Write(chunk)) => self.store_chunk(&chunk),
+            match command {
+                Ok(Command::Write(chunk)) => {
+                    last_write = Instant::now();
+                    maintenance_at = maintenance_at.min(last_write + MAINTENANCE_INTERVAL);
+                    self.store_chunk(&chunk);
+                }
                 Ok(Command::Probe(reply)) => drop(reply.send(self.probe().map_err(|error| (&error).into()))),
                 Ok(Command::Flush(reply)) => {
                     self.save_index();

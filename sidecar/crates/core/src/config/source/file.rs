@@ -1,4 +1,4 @@
-//! Polls the mounted directory, or a single file, every second and reports content changes.
+//! Watches the mounted directory, or a single file, and reports content changes.
 //!
 //! The kubelet atomically swaps a symlink to a new directory, so a read by path sees either the old or the
 //! new version. A file written in place is only read once it stops changing, because a truncated list is
@@ -17,7 +17,7 @@ use crate::config::MAX_CONFIG_BYTES;
 
 /// Sends the initial content and every change to `updates`, until the receiver is dropped.
 pub async fn watch(path: PathBuf, updates: mpsc::Sender<ConfigUpdate>) {
-    let mut monitor = FileMonitor::default();
+    let mut monitor = FileMonitor::for_injected_files();
     let mut reader = StableReader::for_startup();
     let mut file = None;
     let mut last_state = None;

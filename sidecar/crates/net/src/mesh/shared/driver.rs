@@ -170,7 +170,7 @@ impl SessionIo {
                     buffer.insert(Buffer::acquire(self.read_size)).spare_mut()
                 }))?;
             let (Some(buffer), 1..) = (&mut buffer, count) else { return Poll::Ready(Err(closed())) };
-            session.quiet_sweeps = 0;
+            session.record_traffic();
             let mut input = &buffer.spare_mut()[..count];
             while !input.is_empty() {
                 self.tls.read_tls(&mut input)?;
@@ -219,7 +219,7 @@ impl SessionIo {
             self.tls.writer().write_all(output)?;
             self.send_queue.record_write(output.len());
             session.http2.consume_output(output.len());
-            session.quiet_sweeps = 0;
+            session.record_traffic();
             self.monitor.record_write(now);
         }
     }

@@ -11,6 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use sidecar_base::housekeeping::record_activity;
+
 /// How long sent data may go without any acknowledgment.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an idle tunnel may go without any packet. This covers two keepalive probes.
@@ -67,6 +69,10 @@ impl LivenessMonitor {
         let is_waiting =
             std::mem::replace(&mut self.had_unacked_data, link.has_unacked_data) && link.has_unacked_data;
         let is_silent = link.since_last_packet >= if is_waiting { ACK_TIMEOUT } else { KEEPALIVE_TIMEOUT };
+        if is_silent {
+            // The sweep fails the tunnel once its pod is gone.
+            record_activity();
+        }
         self.is_watching = link.has_unacked_data || is_silent;
         self.next_check =
             now + if self.is_watching { CHECK_INTERVAL } else { KEEPALIVE_TIMEOUT - link.since_last_packet };

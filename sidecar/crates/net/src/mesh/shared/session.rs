@@ -1,8 +1,13 @@
 //! The state of a shared tunnel's streams, without I/O.
 
-use std::{io, task::Waker, time::Instant};
+use std::{
+    io,
+    task::Waker,
+    time::{Duration, Instant},
+};
 
 use http2::{Connection, DecodedHead, Event, Reason, Settings, StreamId};
+use sidecar_base::housekeeping::record_activity;
 use tokio::io::ReadBuf;
 
 use crate::{
@@ -26,8 +31,8 @@ pub(super) struct Session {
     pub(super) driver: Option<Waker>,
     /// Why the tunnel has ended.
     failure: Option<io::Error>,
-    /// The number of sweeps since the tunnel last had traffic.
-    pub(super) quiet_sweeps: u32,
+    /// The time since the tunnel last had traffic, as of the latest sweep.
+    pub(super) quiet_time: Duration,
     /// Whether the driver holds output for which the socket has no room.
     pub(super) is_write_blocked: bool,
 }
@@ -62,7 +67,7 @@ impl Session {
             streams: Vec::new(),
             driver: None,
             failure: None,
-            quiet_sweeps: 0,
+            quiet_time: Duration::ZERO,
             is_write_blocked: false,
         }
     }
@@ -81,6 +86,11 @@ impl Session {
         if !self.http2.output().is_empty() {
             self.wake_driver();
         }
+    }
+
+    pub(super) fn record_traffic(&mut self) {
+        self.quiet_time = Duration::ZERO;
+        record_activity();
     }
 
     pub(super) fn can_open_stream(&self) -> bool {

@@ -38,8 +38,6 @@ pub struct TunnelSet {
 }
 
 impl TunnelSet {
-    pub const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-
     pub(super) fn insert(&self, tunnel: &Arc<SharedTunnel>) {
         self.tunnels.lock().push(Arc::downgrade(tunnel));
     }
@@ -57,8 +55,8 @@ impl TunnelSet {
         self.open_tunnels().len() as u64
     }
 
-    /// Retires idle tunnels, and fails the silent ones whose pod is gone. Call this once per [`Self::SWEEP_INTERVAL`].
-    pub fn sweep(&self, memory_level: MemoryLevel, lookups: &Lookups) {
+    /// Retires idle tunnels, and fails the silent ones whose pod is gone. `interval` is the time since the last call.
+    pub fn sweep(&self, interval: Duration, memory_level: MemoryLevel, lookups: &Lookups) {
         let is_draining = self.is_draining.load(Ordering::Relaxed);
         for tunnel in self.open_tunnels() {
             if tunnel.liveness.is_silent()
@@ -71,8 +69,8 @@ impl TunnelSet {
                 tunnel.socket.abort();
             }
             let mut session = tunnel.session.lock();
-            session.quiet_sweeps += 1;
-            let quiet_time = Self::SWEEP_INTERVAL * session.quiet_sweeps;
+            session.quiet_time += interval;
+            let quiet_time = session.quiet_time;
             if quiet_time >= QUIET_PERIOD {
                 session.release_idle_memory();
             }

@@ -204,7 +204,7 @@ impl Link {
     }
 
     fn sweep(&self, seconds: u32, level: MemoryLevel) {
-        (0..seconds).for_each(|_| self.set.sweep(level, &self.lookups));
+        (0..seconds).for_each(|_| self.set.sweep(Duration::from_secs(1), level, &self.lookups));
     }
 
     fn is_silent(&self) -> bool {

@@ -19,7 +19,7 @@ use rustls::{
     pki_types::{CertificateDer, TrustAnchor, UnixTime},
     sign::SingleCertAndKey,
 };
-use sidecar_base::{clock::now, problem::Problem};
+use sidecar_base::{clock::now, housekeeping::record_activity, problem::Problem};
 use tokio::sync::watch;
 use x509_parser::parse_x509_certificate;
 
@@ -96,6 +96,7 @@ impl WorkloadIdentity {
         }
         let rotation = self.current().map(|previous| previous.rotation.clone()).unwrap_or_default();
         self.0.send_replace(Some(Arc::new(contents.parse(fingerprint, rotation)?)));
+        record_activity();
         Ok(true)
     }
 }
