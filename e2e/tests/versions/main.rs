@@ -20,7 +20,7 @@ use kube::{
 use serde_json::json;
 use testkit::{eventually, tool_path_from_script};
 
-const OLD_VERSION: &str = "e50d4669";
+const PREVIOUS_VERSION: &str = "32fdf83f";
 const PREVIOUS_DEPLOYMENT: &str = "sidecar-operator-previous";
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -47,7 +47,7 @@ impl OperatorReplicas {
         template.labels.get_or_insert_default().extend([version.clone()]);
         spec.selector.match_labels.get_or_insert_default().extend([version]);
         let pod = spec.template.spec.as_mut().context("the Deployment has no pod spec")?;
-        pod.containers[0].image = Some(format!("localhost/sidecar-operator:{OLD_VERSION}"));
+        pod.containers[0].image = Some(format!("localhost/sidecar-operator:{PREVIOUS_VERSION}"));
         deployment.metadata = serde_json::from_value(json!({"name": PREVIOUS_DEPLOYMENT}))?;
         self.deployments.create(&PostParams::default(), &deployment).await?;
         self.scale_and_wait(PREVIOUS_DEPLOYMENT, 2).await

@@ -1,5 +1,5 @@
 //! Upgrades the operator and its sidecars under load, and rolls them back. Old and new sidecars call each
-//! other with HTTP/1.1, gRPC and TCP. Those of `OLD_VERSION` use only the mesh's tunnel port.
+//! other with HTTP/1.1, gRPC and TCP.
 
 use anyhow::{Context, Result, ensure};
 use crds::{mesh::MeshCapture, policy::conditions, settings::MeshMode};
@@ -16,25 +16,26 @@ use kube::ResourceExt;
 use serde_json::json;
 use testkit::manifests::LOAD_REPORT_PORT;
 
-use crate::{OLD_VERSION, load_previous_versions, storage::Storage};
+use crate::{PREVIOUS_VERSION, load_previous_versions, storage::Storage};
 
-/// A version with shared tunnels, whose server-side sidecar pools and retries requests to its application.
-const SHARED_TUNNEL_VERSION: &str = "32fdf83f";
+/// A version whose sidecars use only the mesh's tunnel port.
+const TUNNEL_PORT_VERSION: &str = "e50d4669";
 const NEW_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[tokio::test]
 async fn strict_upgrade_and_rollback_fail_no_request() -> Result<()> {
-    run(OLD_VERSION, MeshMode::Strict, MeshCapture::Filtered).await
+    run(PREVIOUS_VERSION, MeshMode::Strict, MeshCapture::Transparent).await
 }
 
 #[tokio::test]
 async fn permissive_upgrade_and_rollback_fail_no_request() -> Result<()> {
-    run(OLD_VERSION, MeshMode::Permissive, MeshCapture::Redirect).await
+    run(PREVIOUS_VERSION, MeshMode::Permissive, MeshCapture::Transparent).await
 }
 
 #[tokio::test]
-async fn upgrade_and_rollback_with_shared_tunnels_fail_no_request() -> Result<()> {
-    run(SHARED_TUNNEL_VERSION, MeshMode::Strict, MeshCapture::Transparent).await
+async fn upgrade_and_rollback_with_tunnel_port_fail_no_request() -> Result<()> {
+    run(TUNNEL_PORT_VERSION, MeshMode::Strict, MeshCapture::Filtered).await?;
+    run(TUNNEL_PORT_VERSION, MeshMode::Permissive, MeshCapture::Redirect).await
 }
 
 async fn run(old_version: &str, mode: MeshMode, old_capture: MeshCapture) -> Result<()> {
