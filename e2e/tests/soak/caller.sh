@@ -1,8 +1,8 @@
 # shellcheck shell=busybox
 # Calls every part from the time that /tmp/start exists until /tmp/stop does, without retrying any request.
 #
-# Prints lines of `UNIX-TIME PART OUTCOME DETAIL`. The outcome is `ok`, `failed` for an error, or `wrong` for a
-# response that no fault excuses.
+# Prints lines of `UNIX-TIME PART OUTCOME DETAIL`. The outcome is `ok`, `failed` for an error, `stale` for a missed
+# write of another pod, or `wrong` for a response that no fault excuses.
 set -u
 trap exit TERM
 cd /tmp || exit
@@ -11,6 +11,7 @@ OPTIONS="-sS --max-time 30 --resolve web:80:$WEB_SERVICE_HOST --resolve minio:90
 POD=$(hostname)
 BUCKET=http://minio:9000/data
 STORE=http://127.0.0.1:7070
+SLOW_READERS=8
 
 main() {
   seq "$OBJECT_LINES" >numbers
@@ -18,8 +19,7 @@ main() {
   until [ -e start ]; do sleep 1; done
   for part in web s3 db; do repeat & done
   if [ "$ROLE" = client ]; then
-    part=kv
-    repeat &
+    for part in kv slow sessions; do repeat & done
   fi
   wait
   touch stopped
@@ -52,6 +52,7 @@ expect() {
 http() { curl $OPTIONS --fail-with-body "$@"; }
 s3() { $S3_CURL $OPTIONS --fail-with-body "$@"; }
 db() { timeout 30 valkey-cli -h "$DB_SERVICE_HOST" "$@"; }
+store() { timeout 30 valkey-cli -e -p "$STORE_REDIS_PORT" "$@"; }
 
 # Sends 200 requests on one connection. A server's name is in both the body and a header.
 client_web() {
@@ -78,7 +79,32 @@ client_s3() {
   call s3 "$BUCKET/$object" && expect "the object $object" <version
 }
 
+# Each reader pauses for long enough to fill every buffer. Half of them bypass the cache, and so stall the mesh.
+client_slow() {
+  if [ -z "${checksum:-}" ]; then
+    seq 2000000 >large
+    call s3 --upload-file large "$BUCKET/large-$POD" || return
+    checksum=$(md5sum <large)
+  fi
+  for reader in $(seq "$SLOW_READERS"); do read_slowly & done
+  wait
+}
+
+read_slowly() {
+  [ $((reader % 2)) = 0 ] || set -- --header 'Cache-Control: no-cache, no-store'
+  actual=$(s3 "$@" "$BUCKET/large-$POD" 2>"slow.$reader.err" | { sleep 15 && md5sum; })
+  if [ -s "slow.$reader.err" ]; then
+    record failed "$(cat "slow.$reader.err")"
+  elif [ "$actual" = "$checksum" ]; then
+    record ok
+  else
+    record wrong "a paused download has another checksum"
+  fi
+}
+
+# The blocking call is nearly always open when Valkey dies, and must then end.
 client_db() {
+  call db blpop empty 4 || return
   seq -s , "$round" $((round + 5000)) >message
   call db echo "$(cat message)" && expect "the echo" <message
 }
@@ -87,7 +113,7 @@ client_db() {
 client_kv() {
   call http -X PUT --data "value-of-$POD.$round" "$STORE/map?k=$POD.$round"
   [ "$round" -lt "$LIVE_KEYS" ] || call http -X DELETE "$STORE/map?k=$POD.$((round - LIVE_KEYS))"
-  call http "$STORE/keys" || return
+  call http "$STORE/keys?prefix=client-" || return
   grep -o '"key":"[^"]*' kv.out | cut -d '"' -f 4 >kv.current
   returned=$(awk 'FILENAME == "kv.current" { listed[$0] = 1; next } $0 in listed' kv.current kv.deleted)
   [ -z "$returned" ] || record wrong "resurrected keys: $returned"
@@ -95,6 +121,29 @@ client_kv() {
   cp kv.current kv.previous
   call http "$STORE/map?$(sed 's/^/k=/' kv.current | paste -s -d '&')" || return
   if wrong=$(grep -v '^\(.*\)=value-of-\1$' kv.out); then record wrong "values: $wrong"; else record ok; fi
+}
+
+# Logs in, logs out of an older session, and leaves a third to expire. Valkey tells the other clients how far this got.
+client_sessions() {
+  call store set "session.$POD.$round" "$round" ex 600 && call store set "expiring.$POD.$round" 1 ex 5 &&
+    call store del "session.$POD.$((round - LIVE_KEYS))" || return
+  check_sessions "$POD" "$round"
+  db set "$POD" "$round" >/dev/null 2>&1 || return
+  for peer in $CLIENTS; do
+    latest=$(db get "$peer" 2>/dev/null) || return
+    [ -z "$latest" ] || check_sessions "$peer" "$latest"
+  done
+}
+
+# check_sessions POD ROUND: also renews the session that ends next, which must not undo its logout.
+check_sessions() {
+  call store mget "session.$1.$2" "session.$1.$(($2 - LIVE_KEYS))" || return
+  if [ "$(cat sessions.out)" = "$2" ]; then
+    record ok
+  else
+    record "$([ "$1" = "$POD" ] && echo wrong || echo stale)" "$1 in round $2: $(cat sessions.out)"
+  fi
+  call store expire "session.$1.$(($2 - LIVE_KEYS + 1))" 600
 }
 
 stranger_web() { expect_rejection http http://web/; }

@@ -15,7 +15,8 @@ use crate::{
     timeline::{Timeline, now},
 };
 
-const PARTS: [&str; 4] = ["web", "s3", "db", "kv"];
+const STRANGER_PARTS: &[&str] = &["web", "s3", "db"];
+const CLIENT_PARTS: &[&str] = &["web", "s3", "db", "kv", "slow", "sessions"];
 /// The longest time without a recorded call. It allows for several timeouts in a row.
 const MAX_SILENCE: Duration = Duration::from_secs(120);
 
@@ -40,7 +41,7 @@ pub(crate) async fn stop_and_check(ns: &Namespace, timeline: &mut Timeline) {
         let Some(log) = timeline.check(pod, ns.logs(pod, "app").await) else { continue };
         let records: Vec<_> =
             log.lines().filter_map(|line| timeline.check(pod, Record::parse(line))).collect();
-        for part in PARTS.into_iter().filter(|part| *part != "kv" || CLIENTS.contains(&pod)) {
+        for part in if CLIENTS.contains(&pod) { CLIENT_PARTS } else { STRANGER_PARTS } {
             check_part(timeline, pod, part, &records, end);
         }
     }
@@ -67,7 +68,7 @@ fn check_part(timeline: &mut Timeline, pod: &str, part: &str, records: &[Record<
     let subject = format!("{pod} {part}");
     let node = NODES.into_iter().find(|node| pod.ends_with(node));
     // A disconnected client keeps its web server and its store, but cannot reach MinIO or Valkey.
-    let needs_network = matches!(part, "s3" | "db");
+    let needs_network = matches!(part, "s3" | "db" | "slow");
     let mut times = vec![timeline.start];
     let mut passed = 0;
     let mut excused = 0;
@@ -76,7 +77,8 @@ fn check_part(timeline: &mut Timeline, pod: &str, part: &str, records: &[Record<
         let is_cut_off = needs_network && node.is_some_and(|node| timeline.was_disconnected(node, *time));
         match *outcome {
             "ok" => passed += 1,
-            "failed" if is_cut_off => excused += 1,
+            "failed" if is_cut_off || part == "db" && timeline.was_database_down(*time) => excused += 1,
+            "stale" if NODES.iter().any(|node| timeline.was_disconnected(node, *time)) => excused += 1,
             _ => timeline.add_violation(*time, format!("{subject} {outcome}: {detail}")),
         }
     }
@@ -84,7 +86,7 @@ fn check_part(timeline: &mut Timeline, pod: &str, part: &str, records: &[Record<
     for pair in times.windows(2).filter(|pair| pair[1] > pair[0] + MAX_SILENCE.as_secs()) {
         timeline.add_violation(pair[0], format!("{subject}: no result for {} s", pair[1] - pair[0]));
     }
-    println!("{subject}: {passed} checks passed, {excused} calls failed on a disconnected node");
+    println!("{subject}: {passed} checks passed, {excused} failures were due to a fault");
 }
 
 /// Waits until the clients list the same keys, and every member has as many as the clients left undeleted.
@@ -93,10 +95,14 @@ async fn wait_for_converged_stores(ns: &Namespace) -> Result<()> {
         let mut lists = BTreeSet::new();
         for pod in CLIENTS {
             let list = ns.exec(pod, &["curl", "-fsS", "http://127.0.0.1:7070/keys"]).await?;
-            lists.insert(serde_json::from_str::<Value>(&list)?["keys"].to_string());
+            let list: Value = serde_json::from_str(&list)?;
+            // The remaining TTLs differ, because the lists are not read at the same moment.
+            let keys = list["keys"].as_array().context("the list has no keys")?.iter();
+            lists.insert(Vec::from_iter(keys.map(|key| format!("{} {}", key["key"], key["version"]))));
         }
         ensure!(lists.len() == 1, "the clients have different keys: {lists:?}");
-        let expected = CLIENTS.len() * LIVE_KEYS;
+        // Each client has as many sessions as other keys.
+        let expected = CLIENTS.len() * 2 * LIVE_KEYS;
         for pod in ns.pods(labels::MAIN_POLICY_NAME).await?.iter().map(ResourceExt::name_any) {
             let keys = metric_sum(&fetch_metrics(ns, &pod).await?, "sidecar_kv_keys") as usize;
             ensure!(keys == expected, "{pod} has {keys} keys instead of {expected}");

@@ -23,6 +23,11 @@ pub(crate) const UNMESHED: &str = "unmeshed";
 pub(crate) const STORAGE_SERVERS: [&str; 2] = ["minio", "db"];
 /// Each client deletes all but this many of its keys.
 pub(crate) const LIVE_KEYS: usize = 10;
+/// Valkey has the default port.
+const STORE_REDIS_PORT: u16 = 6380;
+/// Restarts Valkey without the kubelet's growing backoff.
+const DATABASE_SCRIPT: &str =
+    "trap exit TERM; while :; do valkey-server --save '' --protected-mode no & wait; sleep 3; done";
 
 pub(crate) async fn deploy(ns: &Namespace) -> Result<()> {
     let load_image = "e2e/cluster/control load-images \"$(e2e/demo-image/build)\"";
@@ -61,6 +66,7 @@ pub(crate) fn policy(revision: i64) -> Value {
         rule["ports"] = json!([6379, 8080, 9000]);
     }
     let mut policy = Layout::OnePolicy.policies(Some(json!({"mode": "Strict", "allow": [rule]}))).remove(0);
+    policy["spec"]["kv"]["redis"] = json!({"port": STORE_REDIS_PORT});
     if is_edited {
         policy["spec"]["http"][0]["balance"] = json!("LeastRequest");
         policy["spec"]["http"][1]["balance"] = json!("Random");
@@ -74,6 +80,9 @@ fn servers() -> Vec<Value> {
     let mut objects = Vec::new();
     for mut object in all_parts::pods() {
         if STORAGE_SERVERS.iter().any(|name| object["metadata"]["name"] == *name) {
+            if object["metadata"]["name"] == "db" {
+                object["spec"]["containers"][0]["args"] = json!(["sh", "-c", DATABASE_SCRIPT]);
+            }
             place(&mut object, "server", "node1");
             objects.push(object);
         } else if object["kind"] == "ServiceAccount" {
@@ -92,8 +101,11 @@ fn servers() -> Vec<Value> {
 }
 
 fn caller(name: &str, account: &str, node: &str, role: &str) -> Value {
-    let variables =
-        format!("ROLE={role} S3_CURL='{S3_CURL}' OBJECT_LINES={OBJECT_LINES} LIVE_KEYS={LIVE_KEYS}");
+    let variables = format!(
+        "ROLE={role} S3_CURL='{S3_CURL}' OBJECT_LINES={OBJECT_LINES} LIVE_KEYS={LIVE_KEYS} \
+         STORE_REDIS_PORT={STORE_REDIS_PORT} CLIENTS='{}'",
+        CLIENTS.join(" ")
+    );
     let mut pod = all_parts::shell_pod(name, &format!("{variables}\n{}", include_str!("caller.sh")));
     place(&mut pod, account, node);
     pod

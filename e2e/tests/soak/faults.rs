@@ -19,11 +19,15 @@ use crate::{
 };
 
 const API_SERVER_OUTAGE: Duration = Duration::from_secs(30);
+/// Valkey restarts after 3 s. Every call must succeed again after this time.
+const DATABASE_RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum FaultKind {
     RollServer,
     KillServer,
+    KillApplication,
+    KillDatabase,
     KillSidecar,
     KillOperator,
     EditPolicy,
@@ -32,9 +36,11 @@ pub(crate) enum FaultKind {
 }
 
 impl FaultKind {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::RollServer,
         Self::KillServer,
+        Self::KillApplication,
+        Self::KillDatabase,
         Self::KillSidecar,
         Self::KillOperator,
         Self::EditPolicy,
@@ -46,9 +52,9 @@ impl FaultKind {
         match self {
             Self::RollServer | Self::KillServer => &NODES,
             // The cluster's scripts can kill containers only on node1, and cannot disconnect it.
-            Self::KillSidecar => &NODES[..1],
+            Self::KillApplication | Self::KillSidecar => &NODES[..1],
             Self::DisconnectNode => &NODES[1..],
-            Self::KillOperator | Self::EditPolicy | Self::StopApiServer => &[],
+            Self::KillDatabase | Self::KillOperator | Self::EditPolicy | Self::StopApiServer => &[],
         }
     }
 }
@@ -84,7 +90,12 @@ impl Fault {
             FaultKind::KillServer => {
                 ns.api::<Pod>().delete(&server_pod(ns, &server).await?.name_any(), &no_grace_period).await?;
             }
-            FaultKind::KillSidecar => kill_sidecar(ns, &server).await?,
+            FaultKind::KillApplication => kill_container(ns, &server, "app").await?,
+            FaultKind::KillDatabase => {
+                ns.exec("db", &["killall", "-KILL", "valkey-server"]).await?;
+                tokio::time::sleep(DATABASE_RECOVERY_TIME).await;
+            }
+            FaultKind::KillSidecar => kill_container(ns, &server, SIDECAR_CONTAINER).await?,
             FaultKind::KillOperator => {
                 let pods = Api::<Pod>::namespaced(ns.cluster.client.clone(), Operator::NAMESPACE);
                 for pod in operator.pods().await? {
@@ -123,8 +134,8 @@ async fn server_pod(ns: &Namespace, deployment: &str) -> Result<Pod> {
     ns.wait_for_rollout(deployment).await?.pop().with_context(|| format!("{deployment} has no pod"))
 }
 
-async fn kill_sidecar(ns: &Namespace, deployment: &str) -> Result<()> {
-    ns.kill_container(&server_pod(ns, deployment).await?.name_any(), SIDECAR_CONTAINER).await
+async fn kill_container(ns: &Namespace, deployment: &str, container: &str) -> Result<()> {
+    ns.kill_container(&server_pod(ns, deployment).await?.name_any(), container).await
 }
 
 async fn edit_policy(ns: &Namespace) -> Result<()> {

@@ -49,6 +49,13 @@ impl Timeline {
         })
     }
 
+    /// A call that hangs until its timeout ends after this period.
+    pub(crate) fn was_database_down(&self, time: u64) -> bool {
+        self.faults
+            .iter()
+            .any(|(fault, period)| fault.kind == FaultKind::KillDatabase && period.contains(&time))
+    }
+
     pub(crate) fn format_time(&self, time: u64) -> String {
         let seconds = time.saturating_sub(self.start);
         format!("{:02}:{:02}", seconds / 60, seconds % 60)
