@@ -63,8 +63,8 @@ pub use rollout::{PromotionMode, Rollout, RolloutPhase, RolloutStatus};
 pub use routes::{service_for_backend_ref as routed_service, service_for_mirror_ref};
 use schemars::JsonSchema;
 pub use secret::SecretReference;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 pub use server_check::{HealthCheckPassword, PasswordSecret, ServerCheckSpec};
 pub use service::{ServicePort, ServiceReference};
 pub use status::{PodCounts, SidecarPolicyStatus, conditions};
@@ -136,8 +136,8 @@ const DEFAULT_SITE_NAME: &str = "main";
     ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
-#[serde(rename_all = "camelCase", remote = "Self")]
-#[schemars(rename = "SidecarPolicySpec", extend("x-kubernetes-validations" = [json!({
+#[serde(rename_all = "camelCase")]
+#[schemars(extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.http) || self.http.all(l, !l.address.startsWith('unix:') || self.injection.volumeMounts.exists(m, l.address.startsWith('unix:' + m.mountPath + '/')))",
     "message": "a listener's Unix socket must be in a pod volume: add the volume to injection.volumeMounts",
     "refusedIf": "a listener's Unix socket is outside `injection.volumeMounts`",
@@ -282,29 +282,7 @@ pub struct SidecarPolicySpec {
     pub aws_credentials: Option<AwsCredentialsSpec>,
 }
 
-// With `remote = "Self"`, serde derives inherent functions. `Self::serialize` and `Self::deserialize` call those,
-// so nothing here is recursive.
-impl Serialize for SidecarPolicySpec {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Self::serialize(self, serializer)
-    }
-}
-
-/// Goes through a JSON value, because the derived parser is megabytes of code for each type of deserializer.
-impl<'de> Deserialize<'de> for SidecarPolicySpec {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::from_json(&Value::deserialize(deserializer)?).map_err(|error| D::Error::custom(error.inner()))
-    }
-}
-
 impl SidecarPolicySpec {
-    /// Parses a spec. An error has the path of the invalid field within it.
-    pub fn from_json(spec: &Value) -> Result<Self, serde_path_to_error::Error<serde_json::Error>> {
-        let mut track = serde_path_to_error::Track::new();
-        Self::deserialize(serde_path_to_error::Deserializer::new(spec, &mut track))
-            .map_err(|error| serde_path_to_error::Error::new(track.path(), error))
-    }
-
     /// Returns all listeners in order: HTTP first, then TCP, then UDP.
     pub fn listeners(&self) -> impl Iterator<Item = ListenerView<'_, BackendReference>> {
         all_listeners(&self.http, &self.tcp, &self.udp)

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use crds::{
     empty_settings,
     generate::{offline_cluster_policy_crd, offline_policy_crd},
-    policy::{ClusterSidecarPolicy, SidecarPolicy, SidecarPolicySpec},
+    policy::{ClusterSidecarPolicy, SidecarPolicy},
     schema_check::{self, Reporter, SchemaDialect, Violation},
     truncate,
 };
@@ -54,8 +54,8 @@ pub(super) fn parse_policy(object: &Value) -> Result<SidecarPolicy, Vec<FieldErr
     // Prefer the deserializer's error message, because it is clearer than a regex mismatch. The deserializer
     // loses the field path inside settings that several types share, so take the path from the regex error
     // for the same value.
-    let field_error = |parent: &str, error: serde_path_to_error::Error<serde_json::Error>| {
-        let path = format!("{parent}{}", to_json_pointer(&error.path().to_string()));
+    let field_error = |error: serde_path_to_error::Error<serde_json::Error>| {
+        let path = to_json_pointer(&error.path().to_string());
         let message = error.inner().to_string();
         let is_same_field = |(text, field_error): &&(String, FieldError)| {
             field_error.path.starts_with(&path) && message.starts_with(text.as_str())
@@ -67,10 +67,6 @@ pub(super) fn parse_policy(object: &Value) -> Result<SidecarPolicy, Vec<FieldErr
             .map_or(path.clone(), |(_, mismatch)| mismatch.path.clone());
         vec![FieldError { path, message }]
     };
-    if let Some(spec) = object.get("spec") {
-        SidecarPolicySpec::from_json(spec).map_err(|error| field_error("/spec", error))?;
-    }
-    let field_error = |error| field_error("", error);
     let policy = match is_cluster_scoped {
         true => serde_path_to_error::deserialize::<_, ClusterSidecarPolicy>(object)
             .map_err(field_error)?
