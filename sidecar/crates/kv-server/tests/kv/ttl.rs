@@ -25,6 +25,9 @@ async fn key_expires_after_writer_exits() {
     let ports = [free_port(), free_port()];
     let writer = start_member(ports[0], &ports, SHARED_KEY, "");
     let other = start_member(ports[1], &ports, SHARED_KEY, "");
+    // The first dial can precede the other store's start, and its backoff can outlast the TTL.
+    writer.request("PUT /map?k=connected", "", "1").await;
+    other.wait_for_value("connected", "1").await;
     writer.request("PUT /map?k=a&ttl=2s", "", "1").await;
     other.wait_for_value("a", "1").await;
     let etag = other.request("GET /value?k=a", "", "").await.header("ETag").unwrap().to_owned();
