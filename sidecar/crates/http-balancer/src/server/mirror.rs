@@ -59,12 +59,10 @@ pub(super) fn spawn_mirrors(
     if upstream_request.request.requests_upgrade || upstream_request.request.uses_connection_auth {
         return;
     }
-    let mut tasks = worker.mirrors.tasks.borrow_mut();
-    while tasks.try_join_next().is_some() {}
     let mut mirroring = MirrorFanout::new(&worker.mirrors.buffer_usage);
     let is_sampled = |mirror: &&Mirror| mirror.should_mirror(|bound| worker.upstream.random_below(bound));
     for mirror in mirrors.iter().filter(is_sampled) {
-        if tasks.len() >= MAX_INFLIGHT_MIRRORS {
+        if worker.mirrors.count_in_flight() >= MAX_INFLIGHT_MIRRORS {
             worker.counters.record_mirror(MirrorResult::Skipped);
             continue;
         }
@@ -91,6 +89,7 @@ pub(super) fn spawn_mirrors(
             timeouts: Timeouts { first_byte: MIRROR_TIMEOUT, total: None, ..client.deadlines.timeouts },
             peer: Rc::clone(&client.context.peer),
         };
+        let mut tasks = worker.mirrors.tasks.borrow_mut();
         let worker = Rc::clone(worker);
         tasks.spawn_local(async move {
             let sending = timeout(MIRROR_TIMEOUT, Box::pin(mirror_request.send(&worker, &mut buffers)));

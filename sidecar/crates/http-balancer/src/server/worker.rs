@@ -228,6 +228,13 @@ impl HttpWorker {
         self.group_client.borrow().clone()
     }
 
+    /// Returns `true` if a pool has connections, or a background request may still leave one there.
+    pub(super) fn needs_sweep(&self) -> bool {
+        self.upstream.needs_sweep()
+            || self.mirrors.count_in_flight() > 0
+            || self.group_client.borrow().as_ref().is_some_and(GroupClient::needs_sweep)
+    }
+
     pub(super) fn listener_name(&self) -> &Arc<str> {
         &self.filter_state.listener
     }
@@ -247,6 +254,13 @@ impl HttpWorker {
 }
 
 impl MirrorTasks {
+    /// Removes the finished requests, and returns the number of the others.
+    pub(super) fn count_in_flight(&self) -> usize {
+        let mut tasks = self.tasks.borrow_mut();
+        while tasks.try_join_next().is_some() {}
+        tasks.len()
+    }
+
     /// Aborts all in-flight mirrored requests.
     pub(super) async fn shutdown(&self) {
         let mut tasks = self.tasks.take();

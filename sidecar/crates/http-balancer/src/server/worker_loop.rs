@@ -1,9 +1,13 @@
 //! A worker's main loop for one listener: serves accepted connections and applies configuration changes.
 
-use std::{mem, rc::Rc, sync::atomic::Ordering, time::Duration};
+use std::{rc::Rc, sync::atomic::Ordering, time::Duration};
 
-use sidecar_base::ticks::{aligned_interval, next_tick};
-use tokio::task::{JoinSet, spawn_local};
+use futures::future::OptionFuture;
+use sidecar_base::ticks::aligned_interval;
+use tokio::{
+    task::{JoinSet, spawn_local},
+    time::Interval,
+};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
@@ -14,9 +18,6 @@ use super::{
 
 /// Interval for evicting idle backend connections and checking for credential changes.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The interval while the worker has no connections. A background request may still leave one in a pool.
-const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Serves connections from the accept queue until it is closed and they have finished, or until the listener
 /// is dropped.
@@ -33,8 +34,8 @@ pub(super) async fn run(mut handles: WorkerHandles) {
     });
     let _enforcer_task = AbortOnDropHandle::new(spawn_local(enforcer));
     let mut connections = JoinSet::new();
-    let mut sweep = aligned_interval(SWEEP_INTERVAL);
-    let mut is_idle = false;
+    // `None` while there is nothing to sweep.
+    let mut sweep = None;
     let mut accepting = true;
     let mut watch_picker = true;
     let mut watch_filters = true;
@@ -62,9 +63,9 @@ pub(super) async fn run(mut handles: WorkerHandles) {
             },
             accepted = handles.incoming.queue.recv(), if accepting => match accepted {
                 Some(accepted) => {
-                    if mem::take(&mut is_idle) {
+                    if sweep.is_none() {
                         worker.reauthorize_if_auth_changed();
-                        sweep.reset_at(next_tick(SWEEP_INTERVAL));
+                        sweep = Some(aligned_interval(SWEEP_INTERVAL));
                     }
                     worker.counters.open_connections.fetch_add(1, Ordering::Relaxed);
                     let span = accepted.span(worker.listener_name());
@@ -81,17 +82,14 @@ pub(super) async fn run(mut handles: WorkerHandles) {
             Some(_) = connections.join_next() => {
                 worker.counters.open_connections.fetch_sub(1, Ordering::Relaxed);
             }
-            _ = sweep.tick() => {
+            Some(_) = OptionFuture::from(sweep.as_mut().map(Interval::tick)) => {
                 worker.upstream.evict_idle(worker.settings().timeouts.keep_alive);
                 worker.upstream.start_due_probes();
                 worker.group_client().inspect(|client| client.evict_idle());
                 worker.reauthorize_if_auth_changed();
                 worker.filter_state.flush();
-                is_idle = connections.is_empty()
-                    && !worker.upstream.needs_sweep()
-                    && !worker.group_client().is_some_and(|client| client.has_idle_connections());
-                if is_idle {
-                    sweep.reset_at(next_tick(IDLE_SWEEP_INTERVAL));
+                if connections.is_empty() && !worker.needs_sweep() {
+                    sweep = None;
                 }
             }
         }

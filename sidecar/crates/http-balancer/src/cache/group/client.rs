@@ -247,8 +247,9 @@ impl GroupClient {
         idle.push_back(IdleConnection { member: Arc::clone(member), stream, since: Instant::now() });
     }
 
-    pub(crate) fn has_idle_connections(&self) -> bool {
-        !self.idle.borrow().is_empty()
+    /// Returns `true` if connections are idle, or a request or ping holds another reference and may return one.
+    pub(crate) fn needs_sweep(self: &Rc<Self>) -> bool {
+        !self.idle.borrow().is_empty() || Rc::strong_count(self) > 1
     }
 
     pub(crate) fn evict_idle(&self) {
