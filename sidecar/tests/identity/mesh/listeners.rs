@@ -1,10 +1,12 @@
 //! Configured listeners whose backends are in the mesh, and their health checks.
 
 use crds::mesh::{MESH_PATH, MeshReport};
+use sidecar_base::housekeeping::{ACTIVE_INTERVAL, REST_INTERVAL};
 use tempfile::NamedTempFile;
 use testkit::{
     get,
     mesh::{TestMesh, TestService, mesh_config},
+    retry_with_timeout,
 };
 
 use super::*;
@@ -96,6 +98,26 @@ fn every_check() -> [(&'static str, Value); 8] {
 
 fn deny_all(mode: &str) -> Value {
     mesh_config(&json!({"mode": mode, "allow": [{"to": ["cart"], "from": []}]}), &[])
+}
+
+#[test]
+fn checks_do_not_end_rest() {
+    let mesh = TestMesh::new();
+    let server = mesh.start_pod("shop/cart", pod_ip(1), &mesh_config(&strict(), &[]), &[]);
+    let client = Client::start(&mesh, "http", json!({"path": "/"}), start_server(pod_ip(1), serve_client_id));
+    client.wait_until_up();
+    // The main thread does the housekeeping, and other threads answer the checks.
+    let wakeups = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", server.id())).unwrap();
+        status.lines().find(|line| line.starts_with("voluntary_ctxt_switches")).unwrap().to_owned()
+    };
+    let is_quiet = || {
+        let before = wakeups();
+        thread::sleep(3 * ACTIVE_INTERVAL);
+        Ok((wakeups() == before).then_some(()))
+    };
+    retry_with_timeout(6 * REST_INTERVAL, "the main thread sleeps", is_quiet).unwrap();
+    assert_eq!(client.backend_metric("up"), [1.0]);
 }
 
 #[test]

@@ -118,7 +118,6 @@ async fn handle_request(
     connection: &mut ServerConnection,
     buffers: &mut RequestBuffers,
 ) -> NextAction {
-    record_activity();
     let RequestBuffers { request, response, changes } = buffers;
     mesh_access::decline_optional_upgrade(&connection.downstream.context.peer, request);
     let request = &*request;
@@ -126,6 +125,9 @@ async fn handle_request(
     let settings = worker.settings();
     let generation = worker.auth_generation();
     let peer = Rc::clone(&connection.downstream.context.peer);
+    if !peer.mesh_caller.as_ref().is_some_and(|caller| caller.is_health_check()) {
+        record_activity();
+    }
     let mut handler = RequestHandler::new(worker, connection, &filters, &settings, request);
 
     let filtered = match handler.run_filters(&peer, &settings, changes).await {

@@ -125,7 +125,6 @@ impl SocketBuffers {
         progress: &Progress,
         resize: impl FnOnce(&mut SizedSocket, Instant, u64) -> io::Result<usize>,
     ) {
-        record_activity();
         memory::refresh_level();
         let shared = self.sized(socket);
         let mut sized = shared.lock();
@@ -139,9 +138,11 @@ impl SocketBuffers {
             }
         };
         progress.next_resize_at.store(next, Relaxed);
-        if !sized.is_listed && sized.has_reservation() {
-            sized.is_listed = true;
-            GROWN_SOCKETS.lock().push(Arc::downgrade(shared));
+        if sized.has_reservation() {
+            record_activity();
+            if !std::mem::replace(&mut sized.is_listed, true) {
+                GROWN_SOCKETS.lock().push(Arc::downgrade(shared));
+            }
         }
     }
 

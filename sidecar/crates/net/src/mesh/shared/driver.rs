@@ -102,7 +102,7 @@ impl TunnelDriver {
             let polled = io.poll(context, &tunnel.socket, &mut tunnel.session.lock());
             if polled.is_pending() && !io.opened.is_empty() {
                 for (id, header) in std::mem::take(&mut io.opened) {
-                    accept(TunnelStream::new(tunnel, id), header);
+                    accept(TunnelStream::new(tunnel, id, &header), header);
                 }
             }
             polled

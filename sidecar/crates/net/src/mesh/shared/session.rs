@@ -7,7 +7,6 @@ use std::{
 };
 
 use http2::{Connection, DecodedHead, Event, Reason, Settings, StreamId};
-use sidecar_base::housekeeping::record_activity;
 use tokio::io::ReadBuf;
 
 use crate::{
@@ -90,7 +89,6 @@ impl Session {
 
     pub(super) fn record_traffic(&mut self) {
         self.quiet_time = Duration::ZERO;
-        record_activity();
     }
 
     pub(super) fn can_open_stream(&self) -> bool {

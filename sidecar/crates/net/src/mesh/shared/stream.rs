@@ -11,6 +11,7 @@ use std::{
 };
 
 use http2::{Reason, StreamId};
+use sidecar_base::housekeeping;
 use tokio::io::ReadBuf;
 
 use super::{Liveness, SharedTunnel, session::StreamState};
@@ -25,12 +26,18 @@ pub(crate) struct TunnelStream {
     /// How dropping the stream ends it.
     close_reason: Reason,
     has_written_after_close: bool,
+    is_health_check: bool,
 }
 
 impl TunnelStream {
-    pub(super) fn new(tunnel: &Arc<SharedTunnel>, id: StreamId) -> Self {
-        let close_reason = Reason::REFUSED_STREAM;
-        Self { tunnel: Arc::clone(tunnel), id, close_reason, has_written_after_close: false }
+    pub(super) fn new(tunnel: &Arc<SharedTunnel>, id: StreamId, header: &TunnelHeader) -> Self {
+        Self {
+            tunnel: Arc::clone(tunnel),
+            id,
+            close_reason: Reason::REFUSED_STREAM,
+            has_written_after_close: false,
+            is_health_check: header.is_health_check,
+        }
     }
 
     /// Opens a stream to the pod at `ip`, and waits for the reply. The caller must apply a timeout.
@@ -64,7 +71,7 @@ impl TunnelStream {
         let id = id.flatten().ok_or_else(|| session.reset_error())?;
         *session.stream(id) = StreamState::default();
         session.wake_driver();
-        Ok(Self::new(tunnel, id))
+        Ok(Self::new(tunnel, id, header))
     }
 
     pub(in crate::mesh) fn send_reply(&mut self, reply: TunnelReply) {
@@ -82,6 +89,7 @@ impl TunnelStream {
         let session = &mut *self.tunnel.session.lock();
         let state = session.stream(self.id);
         if !state.received.is_empty() {
+            self.record_activity();
             session.read(self.id, buffer);
         } else if !state.has_ended {
             if state.reset.is_some() {
@@ -115,6 +123,7 @@ impl TunnelStream {
             Some(Reason::NO_ERROR) => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
             Some(_) => return Poll::Ready(Err(session.reset_error())),
         }
+        self.record_activity();
         session.wake_driver();
         let mut written = 0;
         for slice in slices {
@@ -185,6 +194,13 @@ impl TunnelStream {
         self.wait_until(StreamState::has_failed).await;
     }
 
+    /// Health checks never stop, so they must not end the rest.
+    fn record_activity(&self) {
+        if !self.is_health_check {
+            housekeeping::record_activity();
+        }
+    }
+
     async fn wait_until(&self, condition: impl Fn(&StreamState) -> bool) {
         poll_fn(|context| {
             let mut session = self.tunnel.session.lock();
@@ -201,6 +217,7 @@ impl TunnelStream {
 
 impl Drop for TunnelStream {
     fn drop(&mut self) {
+        self.record_activity();
         let mut session = self.tunnel.session.lock();
         let reason = session.stream(self.id).reset.unwrap_or(self.close_reason);
         if reason == Reason::NO_ERROR {

@@ -173,7 +173,7 @@ impl Link {
             sender.receive(&[], &mut head, &mut opened).unwrap();
         }
         for (id, header) in opened {
-            let mut stream = TunnelStream::new(&self.ends[SERVER], id);
+            let mut stream = TunnelStream::new(&self.ends[SERVER], id, &header);
             stream.send_reply(TunnelReply::Accepted);
             assert!(self.calls[usize::from(header.port)].ends[SERVER].stream.replace(stream).is_none());
         }
