@@ -31,17 +31,17 @@ demo: ## Start a cluster, install the operator, and show all four parts and the 
 
 # Each argument of hack/test is a stage. Within a stage, the lists between `+` run in parallel.
 LINT := lint-rust+lint-scripts
-FIRST_TIER := build-tests test-local+test-api,test-chart,test-link
+FIRST_TIER := build-tests test-sockets+test-libs+test-api,test-chart,test-link
 SERVERS := build-server-tests test-faults,test-s3,test-protocols+test-privileged,test-unsafe,test-databases,test-transparency,test-chart-go,test-chart-monitoring test-kernels-short
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/$(shell rustc -vV | sed -n 's/^host: //p')/debug
 
-# `test-local` runs every test binary except these, which need more than loopback and have their own targets.
+# `test-sockets` runs every integration test except these, which need more than loopback and have their own targets.
 API_SUITES := operator/tests/apiserver e2e/tests/chart crds/tests/policy_api
 OTHER_SUITES := sidecar/tests/faults sidecar/crates/s3-cache/tests/s3 $(addprefix e2e/tests/,brokers canary cert_manager \
 	databases disruptions ipv6_only mesh multi_node protocols redis_clients s3 scenarios soak spark uninstall versions)
 TEST_DIRS := $(wildcard */tests e2e/testkit/tests sidecar/crates/*/tests)
 SUITES := $(patsubst %/main,%,$(basename $(wildcard $(TEST_DIRS:=/*.rs) $(TEST_DIRS:=/*/main.rs))))
-LOCAL_TESTS := --lib --bins $(addprefix --test=,$(notdir $(filter-out $(API_SUITES) $(OTHER_SUITES),$(SUITES))))
+SOCKET_TESTS := $(addprefix --test=,$(notdir $(filter-out $(API_SUITES) $(OTHER_SUITES),$(SUITES))))
 API_TESTS := $(addprefix --test=,$(notdir $(API_SUITES)))
 # The other scenarios need both IP families or a database image, or do not depend on the IP family.
 IPV6_SCENARIOS := $(patsubst %,--skip=%::,all_parts applications configuration databases drill dual_stack platform references routes webhooks)
@@ -50,7 +50,8 @@ IPV6_SCENARIOS += --skip=examples::all_in_one
 # --report-time; setting the variable for cargo itself would rebuild dependencies.
 TEST := hack/with-tools $(CARGO) --config 'target."cfg(all())".runner=["env","RUSTC_BOOTSTRAP=1"]' test --workspace --no-fail-fast
 REDIS_PYTHON := "$$(hack/tool python-clients e2e/tests/redis_clients/requirements.txt)" -Bu
-TEST_FLAGS := -Zunstable-options --report-time --test-threads=8
+REPORT_TIME := -Zunstable-options --report-time
+TEST_FLAGS := $(REPORT_TIME) --test-threads=8
 # Go programs such as Helm, kubectl and the API server use less CPU time if they collect garbage less often.
 test-%: export GOGC ?= 300
 lint-%: export GOGC ?= 300
@@ -70,7 +71,7 @@ qualify: ## Run every suite that .ci/run leaves out, or those in QUALIFY, unless
 
 .PHONY: test-unit
 test-unit: ## Run only the Rust tests of `test`
-	hack/test build-tests test-local+test-api
+	hack/test build-tests test-sockets+test-libs+test-api
 
 .PHONY: test-servers
 test-servers: ## Run the parts of `test-all` that need root but no cluster
@@ -82,7 +83,7 @@ build: ## Build debug binaries
 
 .PHONY: build-tests
 build-tests:
-	$(CARGO) test --workspace --no-run $(LOCAL_TESTS) $(API_TESTS)
+	$(CARGO) test --workspace --no-run --lib --bins $(SOCKET_TESTS) $(API_TESTS)
 
 .PHONY: build-server-tests
 build-server-tests:
@@ -94,7 +95,16 @@ test-images: build
 
 .PHONY: test-local
 test-local: ## Run the unit, socket and process tests
-	hack/with-tools "$$(hack/tool cargo-nextest)" nextest run --color=never --locked --workspace $(LOCAL_TESTS) -- --skip privileged::
+	hack/test build-tests test-sockets+test-libs
+
+.PHONY: test-sockets
+test-sockets:
+	$(TEST) $(SOCKET_TESTS) -- $(TEST_FLAGS) --skip privileged::
+
+# These mostly compute, so they use the CPU time that is left while the other binaries wait on timers.
+.PHONY: test-libs
+test-libs:
+	$(TEST) --lib --bins -- $(REPORT_TIME) --skip privileged::
 
 .PHONY: test-api
 test-api: ## Test the CRDs, chart, webhook and controller against a real API server
