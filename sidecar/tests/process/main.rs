@@ -32,6 +32,7 @@ mod restart;
 mod service;
 mod shutdown;
 mod sidekick_flags;
+mod socket_buffers;
 mod tap;
 mod terminal_output;
 mod top;

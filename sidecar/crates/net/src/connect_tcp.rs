@@ -12,11 +12,8 @@ use crds::{mesh::kernel::SocketPriority, units::Address};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{
-    AsyncTcpStream, HopChain, Keepalive,
-    hop_chain::ConnectionSource,
-    local_address::source_address_for,
-    memory::{BUDGET, MAX_INITIAL_SIZE},
-    socket_buffers::set_initial_receive_buffer,
+    AsyncTcpStream, HopChain, Keepalive, hop_chain::ConnectionSource, local_address::source_address_for,
+    memory::BUDGET, socket_buffers::limit_initial_receive_buffer,
 };
 
 /// The kernel rules reset a connection as a caller if its ports collide with a real connection to that caller.
@@ -24,7 +21,7 @@ const MAX_COLLISION_RETRIES: usize = 2;
 const ROUTE_CACHE_LIFETIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Default)]
-pub(crate) struct TcpOptions<'a> {
+pub struct TcpOptions<'a> {
     pub(crate) hops: Option<&'a Arc<HopChain>>,
     /// Holds back the last ACK of the handshake, so that the server accepts the connection only together with
     /// its first bytes, or never if it is reset.
@@ -33,7 +30,8 @@ pub(crate) struct TcpOptions<'a> {
     pub(crate) as_caller: Option<IpAddr>,
 }
 
-pub(crate) async fn connect_tcp(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<AsyncTcpStream> {
+/// The caller must apply a timeout.
+pub async fn connect_tcp(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<AsyncTcpStream> {
     let caller = options.as_caller.map(|caller| caller.to_canonical());
     let as_caller = caller.filter(|caller| *caller != ip.ip() && caller.is_ipv4() == ip.is_ipv4());
     let mut retries = if as_caller.is_some() { MAX_COLLISION_RETRIES } else { 0 };
@@ -49,10 +47,7 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
     let kind = Type::STREAM.nonblocking();
     let socket = Socket::new(Domain::for_address(ip), kind, Some(Protocol::TCP))?;
     socket.set_tcp_nodelay(true)?;
-    let buffer_size = BUDGET.initial_size();
-    if buffer_size < MAX_INITIAL_SIZE {
-        set_initial_receive_buffer(&socket, buffer_size);
-    }
+    limit_initial_receive_buffer(&socket, BUDGET.initial_size());
     if options.delays_ack {
         socket.set_tcp_quickack(false)?;
     }

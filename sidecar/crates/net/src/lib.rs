@@ -41,6 +41,7 @@ mod workers;
 pub use accept::{AcceptedConnection, ApplicationConnection, ConnectionPermit, HttpReturn, maybe_accept_tls};
 pub use alpn::{NegotiatedProtocol, alpn_protocols, negotiated_protocol};
 pub use connect::{ConnectTarget, connect, connect_via_mesh, probe_half_open};
+pub use connect_tcp::{TcpOptions, connect_tcp};
 pub use deadline_timer::DeadlineTimer;
 pub use deadlock::DeadlockWatch;
 pub use endpoint::ListenerEndpoint;

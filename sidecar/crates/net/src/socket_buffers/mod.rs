@@ -21,7 +21,7 @@ use std::{
 use parking_lot::Mutex;
 use sidecar_base::housekeeping::record_activity;
 
-pub(crate) use self::receive::set_initial_receive_buffer;
+pub(crate) use self::receive::{limit_initial_receive_buffer, set_initial_receive_buffer};
 use self::{receive::ReceiveBuffer, send::SendBuffer};
 use crate::memory::{self, Budget, OpenCount};
 

@@ -28,11 +28,10 @@ const MIN_SHRUNK_WINDOW: usize = 256 * 1024;
 /// Covers the resolution of the kernel's time since the last segment.
 const KERNEL_TICK: Duration = Duration::from_millis(10);
 
+/// The size of a new socket's buffer.
+static KERNEL_DEFAULT_SIZE: LazyLock<usize> = LazyLock::new(|| read_tcp_rmem(1));
 /// The size at which autotuning stops.
-static KERNEL_MAX_SIZE: LazyLock<usize> = LazyLock::new(|| {
-    let sizes = fs::read_to_string("/proc/sys/net/ipv4/tcp_rmem").unwrap_or_default();
-    sizes.split_whitespace().nth(2).and_then(|size| size.parse().ok()).unwrap_or(usize::MAX)
-});
+static KERNEL_MAX_SIZE: LazyLock<usize> = LazyLock::new(|| read_tcp_rmem(2));
 
 pub(super) struct ReceiveBuffer {
     initial_size: usize,
@@ -52,6 +51,14 @@ struct PendingShrink {
     window: usize,
     /// The total of received bytes at which the peer has used up the larger window.
     old_window_end: u64,
+}
+
+/// Limits the buffer of a socket that is about to connect. Later, the peer would already have a window that the
+/// buffer cannot hold, and would wait for a retransmission timeout.
+pub(crate) fn limit_initial_receive_buffer(socket: impl AsFd, size: usize) {
+    if size < *KERNEL_DEFAULT_SIZE {
+        set_initial_receive_buffer(socket, size);
+    }
 }
 
 /// Sets the buffer of a socket that is about to connect, or of the connections that a listener will accept.
@@ -161,6 +168,12 @@ impl ReceiveBuffer {
         self.reservation.set(self.size.max(unread).saturating_sub(self.initial_size));
         Ok(())
     }
+}
+
+/// Returns a field of `net.ipv4.tcp_rmem`, or `usize::MAX` if it is unknown.
+fn read_tcp_rmem(index: usize) -> usize {
+    let sizes = fs::read_to_string("/proc/sys/net/ipv4/tcp_rmem").unwrap_or_default();
+    sizes.split_whitespace().nth(index).and_then(|size| size.parse().ok()).unwrap_or(usize::MAX)
 }
 
 fn is_kernel_max(window: usize) -> bool {

@@ -6,13 +6,12 @@ use std::{net::SocketAddr, sync::Arc};
 use crds::{config, units::AccountPattern};
 use sidecar_base::problem::Problem;
 use sidecar_net::{
-    AsyncTcpStream, Socket, Stream,
+    Socket, Stream, TcpOptions, connect_tcp,
     tls::{
         CertificateNames, ClientPolicy, MutualTls, ReloadablePeerTls, TlsStore, TrustedPeers,
         WorkloadIdentity, accept_peer, connect_peer,
     },
 };
-use tokio::net::TcpStream;
 
 use super::protocol::MemberError;
 
@@ -52,9 +51,7 @@ impl GroupTls {
             Self::Identity(tls, _) => tls.client_config().map_err(MemberError::Failed)?,
             Self::Files(files) => Arc::clone(&files.current().client_config),
         };
-        let socket = TcpStream::connect(address).await?;
-        socket.set_nodelay(true)?;
-        let socket = Socket::Tcp(AsyncTcpStream::from_std(socket.into_std()?)?);
+        let socket = Socket::Tcp(connect_tcp(address, TcpOptions::default()).await?);
         self.check_account(connect_peer(config, socket).await?, TrustedAccounts::is_member)
     }
 
