@@ -114,6 +114,7 @@ func runLargeGets(o options) error {
 		return err
 	}
 	start := time.Now()
+	var first time.Duration
 	for range o.count {
 		body, err := get(connection, reader, "/large")
 		if err != nil {
@@ -122,8 +123,11 @@ func runLargeGets(o options) error {
 		if size, err := discard(body); err != io.EOF || size != largeSize {
 			return fmt.Errorf("received %d of %d bytes: %w", size, largeSize, err)
 		}
+		if first == 0 {
+			first = time.Since(start)
+		}
 	}
-	fmt.Println(o.count*largeSize, time.Since(start).Microseconds())
+	fmt.Println(o.count*largeSize, time.Since(start).Microseconds(), first.Microseconds())
 	return nil
 }
 

@@ -18,7 +18,7 @@
 //
 // These print bytes and elapsed microseconds:
 //
-//	get         COUNT GETs of 64 MiB on one connection
+//	get         COUNT GETs of 64 MiB on one connection; also prints the microseconds of the first
 //	bulk        one TCP download
 //	download    one gRPC stream of 64 KiB messages from the server
 //	upload      one gRPC stream of 64 KiB messages to the server

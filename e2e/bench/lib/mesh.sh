@@ -94,7 +94,7 @@ sample_mesh_bulk() { sample_transfer "$1" "$2" bulk; }
 sample_transfer() {
   run_calls "$1" "${@:3}"
   sample "mesh $3 cpu" "$1" "$2" "$(divide $(((CPU_US << 30) / 1000)) "${RESULT[0]}")"
-  sample "mesh $3 rate" "$1" "$2" "$(divide "${RESULT[@]}")"
+  sample "mesh $3 rate" "$1" "$2" "$(divide "${RESULT[@]:0:2}")"
 }
 
 measure_mesh_distant() {
@@ -104,7 +104,11 @@ measure_mesh_distant() {
 
 sample_mesh_distant() {
   local client
-  for client in get bulk download upload; do
+  # Windows and buffers grow during the first download.
+  run_calls "$1" get -count 3
+  sample "mesh distant first" "$1" "$2" "$(divide $((RESULT[0] / 3)) "${RESULT[2]}")"
+  sample "mesh distant get" "$1" "$2" "$(divide $((RESULT[0] * 2 / 3)) $((RESULT[1] - RESULT[2])))"
+  for client in bulk download upload; do
     run_calls "$1" "$client" -count 2 -duration $((LOAD_SECONDS * MESH_SECONDS_FACTOR))s
     sample "mesh distant $client" "$1" "$2" "$(divide "${RESULT[@]}")"
   done
