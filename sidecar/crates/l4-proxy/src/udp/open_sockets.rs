@@ -10,18 +10,29 @@ use sidecar_net::HandoverGuard;
 
 /// The state code of a connected UDP socket in `/proc/net/udp`, which reuses the TCP code.
 const PROC_NET_STATE_CONNECTED: &str = "01";
+/// The kernel skips an entry if an earlier socket closes during a scan, so one scan cannot rule out a listener.
+const SCAN_COUNT: usize = 3;
 
 /// Returns `true` if no other socket is listening on `address`. Ignores sockets that are connected to a
 /// single client, such as the sessions of a closed listener, and those of a listener that is handing the
 /// address over.
 pub(super) fn is_address_available(address: SocketAddr) -> io::Result<bool> {
+    for _ in 0..SCAN_COUNT {
+        if has_listener(address)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn has_listener(address: SocketAddr) -> io::Result<bool> {
     let v4 = fs::read_to_string("/proc/net/udp")?;
     // This file is missing if IPv6 is disabled.
     let v6 = fs::read_to_string("/proc/net/udp6").unwrap_or_default();
     let address = Address::from(address);
     let mut listening = v4.lines().chain(v6.lines()).filter_map(listening_address);
-    Ok(listening.all(|other| {
-        !other.conflicts_with(&address) || HandoverGuard::is_address_being_handed_over(&other, true)
+    Ok(listening.any(|other| {
+        other.conflicts_with(&address) && !HandoverGuard::is_address_being_handed_over(&other, true)
     }))
 }
 
