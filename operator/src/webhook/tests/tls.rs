@@ -129,11 +129,17 @@ async fn accepts_many_connections_from_one_client() {
     let mut open = Vec::new();
     for _ in 0..200 {
         let stream = TokioIo::new(connect(server.address, &root, b"http/1.1").await.unwrap());
-        let (sender, connection) = conn::http1::handshake(stream).await.unwrap();
+        let (mut sender, connection) = conn::http1::handshake(stream).await.unwrap();
         tokio::spawn(connection);
+        // The other handshakes can outlast the timeout for a first request.
+        assert_eq!(
+            read_response(sender.send_request(review_request()).await.unwrap()).await.0,
+            StatusCode::OK
+        );
         open.push(sender);
     }
     for sender in &mut open {
+        sender.ready().await.unwrap();
         assert_eq!(sender.send_request(review_request()).await.unwrap().status(), StatusCode::OK);
     }
     drop(open);
