@@ -42,19 +42,25 @@ measure_steady_rate() {
 # Idle proxies do not compete for the CPU, so all are measured at once.
 measure_mesh_rest() {
   local round program name client server
-  local -A before
+  local -A cpu wakeups
   start_pairs
   sleep "$REST_SETTLE_SECONDS"
   for ((round = 1; round <= ROUNDS; round++)); do
     say "mesh hop, $REST_SECONDS s at rest, round $round of $ROUNDS"
     for program in "${MESH_PROGRAMS[@]}"; do
-      for name in "$program"-{client,server}; do before[$name]=$(cpu_clock_us "$name"); done
+      for name in "$program"-{client,server}; do
+        cpu[$name]=$(cpu_clock_us "$name")
+        wakeups[$name]=$(count_wakeups "$name")
+      done
     done
     sleep "$REST_SECONDS"
     for program in "${MESH_PROGRAMS[@]}"; do
-      client=$(($(cpu_clock_us "$program-client") - ${before[$program-client]}))
-      server=$(($(cpu_clock_us "$program-server") - ${before[$program-server]}))
+      client=$(($(cpu_clock_us "$program-client") - ${cpu[$program-client]}))
+      server=$(($(cpu_clock_us "$program-server") - ${cpu[$program-server]}))
       sample "mesh rest cpu" "$program" "$round" "$(divide $((client > server ? client : server)) "$REST_SECONDS")"
+      client=$(($(count_wakeups "$program-client") - ${wakeups[$program-client]}))
+      server=$(($(count_wakeups "$program-server") - ${wakeups[$program-server]}))
+      sample "mesh rest wakeups" "$program" "$round" "$(divide $((client > server ? client : server)) "$REST_SECONDS")"
     done
   done
   # A proxy that has stopped working would look cheap.

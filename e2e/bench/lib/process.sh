@@ -142,3 +142,6 @@ cpu_end() {
 # cpu_clock_us NAME: prints the CPU time of one process. Unlike cpu_read, it stays exact when threads exit, which
 # matters at rest. The clock's ID is the one that clock_getcpuclockid(3) returns.
 cpu_clock_us() { python3 -c "import time; print(time.clock_gettime_ns(~${PID[$1]} << 3 | 2) // 1000)"; }
+
+# count_wakeups NAME: prints how often the live threads of one process have slept.
+count_wakeups() { awk '$1 == "voluntary_ctxt_switches:" {sum += $2} END {print sum}' /proc/"${PID[$1]}"/task/*/status; }
