@@ -27,7 +27,10 @@ use kube::{
 };
 use serde_json::{Value, json};
 use testkit::eventually;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::{
+    sync::{Mutex, Semaphore, SemaphorePermit},
+    time::sleep,
+};
 
 use crate::{Cluster, CommandOutput, Operator, diagnosis};
 
@@ -65,7 +68,20 @@ pub async fn with_operator_values(
     test: &str,
     scenario: impl AsyncFnOnce(&Namespace) -> Result<()>,
 ) -> Result<()> {
-    run_scenario(test, values, SCENARIO_PERMITS.acquire_many(MAX_CONCURRENT_SCENARIOS).await?, scenario).await
+    run_scenario(test, values, wait_for_idle_cluster().await, scenario).await
+}
+
+/// Lets concurrent scenarios go first. Queueing for all permits would block them until the slowest running one
+/// has ended.
+async fn wait_for_idle_cluster() -> SemaphorePermit<'static> {
+    static QUEUE: Mutex<()> = Mutex::const_new(());
+    let _first_in_queue = QUEUE.lock().await;
+    loop {
+        if let Ok(permits) = SCENARIO_PERMITS.try_acquire_many(MAX_CONCURRENT_SCENARIOS) {
+            return permits;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
 }
 
 async fn run_scenario(
