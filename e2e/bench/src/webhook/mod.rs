@@ -22,7 +22,7 @@ use crate::{
 const BENCH_NAME: &str = "webhook";
 
 const IN_PROCESS_ITERATIONS: usize = 5_000;
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 7;
 const ROUND_DURATION: Duration = Duration::from_secs(3);
 /// Number of policies in the pod's namespace, in the typical case and in the large case.
 const FEW_POLICIES: ServerKind = ServerKind::Webhook { policies: 5 };
