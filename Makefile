@@ -353,7 +353,7 @@ bench: ## Benchmark the sidecar and the operator, and fail on a missed limit (ne
 
 .PHONY: bench-report
 bench-report: ## Run `bench`, `bench-redis` and `bench-cluster` for docs/reference/performance.md (needs root)
-	$(MAKE) --keep-going --jobs=1 bench bench-redis bench-cluster
+	$(MAKE) --keep-going --jobs=1 bench-cluster bench bench-redis
 
 .PHONY: bench-cluster
 bench-cluster: ## Measure pod startup, route changes and idle memory in a cluster with release images (needs root)
