@@ -55,7 +55,7 @@ func (c Case) atEachStage(seed uint64) (cases []Case) {
 			c.Threads = 1
 		}
 		c.size = sizes[random.IntN(len(sizes))]
-		c.pause = pauses[random.IntN(len(pauses))]
+		c.pause = max(pauses[random.IntN(len(pauses))], c.event.minPause)
 		if c.stage.existsIn(c.Protocol) && (c.event.appliesTo == nil || c.event.appliesTo(c)) {
 			cases = append(cases, c)
 		}

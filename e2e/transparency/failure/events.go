@@ -17,6 +17,7 @@ type event struct {
 	// appliesTo is nil if the event exists on all paths and in all protocols.
 	appliesTo func(Case) bool
 	isLong    bool
+	minPause  time.Duration
 	// needsOneTunnel limits the sidecars to one thread, because each thread has its own tunnel.
 	needsOneTunnel bool
 }
@@ -24,6 +25,7 @@ type event struct {
 // events lists the slowest events first, so that they overlap with the others.
 func events() []event {
 	isMesh := func(c Case) bool { return c.Path.IsMesh() }
+	isMeshedGet := func(c Case) bool { return isMesh(c) && c.stage.isGet }
 	isIdle := func(c Case) bool { return c.stage.name == "both-idle" || c.stage.name == "between-calls" }
 	isTransfer := func(c Case) bool { return c.stage.name == "upload-full" || c.stage.name == "download" }
 	outlastsKeepalive := func(applies func(Case) bool) func(Case) bool {
@@ -34,6 +36,8 @@ func events() []event {
 		{name: "long-busy-outage", stages: allStages, script: busyOutage, appliesTo: outlastsKeepalive(isTransfer), isLong: true},
 		{name: "quiet-outage", stages: allStages, script: quietOutage, appliesTo: isIdle},
 		{name: "busy-outage", stages: allStages, script: busyOutage},
+		// This outage ends while the tunnel's retransmissions are in backoff, so that a new tunnel works first.
+		{name: "tunnel-recovers-late", stages: allStages, script: busyOutage, appliesTo: isMeshedGet, needsOneTunnel: true, minPause: 6 * time.Second},
 		{name: "forgotten-tunnel", stages: []stage{download}, script: forgetTunnel, appliesTo: isMesh, needsOneTunnel: true},
 		{name: "server-backlog-full", stages: atStart, script: overflowBacklog},
 		{name: "server-accepts-late", stages: atStart, script: acceptLate},

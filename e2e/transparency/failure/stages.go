@@ -73,6 +73,9 @@ func reachStage(r *run) {
 	if r.stage.isUnframed {
 		expect.Headers = control.Fields{"Transfer-Encoding": {"identity"}}
 	}
+	if r.stage.isGet {
+		expect.Size = r.size
+	}
 	r.must(server, expect)
 	open := control.Command{Op: control.Open, Method: http.MethodPost}
 	if r.stage.isGet {

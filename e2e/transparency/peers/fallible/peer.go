@@ -3,6 +3,7 @@
 package fallible
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -35,6 +36,8 @@ type peer struct {
 	clients    sync.Map
 	executions atomic.Int64
 	expected   atomic.Pointer[control.Command]
+	// getSize is the length of the response to a repeated GET.
+	getSize atomic.Int64
 	// scripted is set once started is closed.
 	scripted *call
 	started  chan struct{}
@@ -128,6 +131,7 @@ func (p *peer) call(command control.Command) control.Reply {
 func (p *peer) handle(s stream) {
 	p.executions.Add(1)
 	if expected := p.expected.Swap(nil); expected != nil {
+		p.getSize.Store(int64(expected.Size))
 		for name, values := range expected.Headers {
 			s.header[name] = values
 		}
@@ -137,6 +141,6 @@ func (p *peer) handle(s stream) {
 	}
 	c := newCall(s)
 	// The client reports a response that fails.
-	_ = c.send(c.drain().Bytes)
+	_ = c.send(cmp.Or(c.drain().Bytes, int(p.getSize.Load())))
 	c.end()
 }

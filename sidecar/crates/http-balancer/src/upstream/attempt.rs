@@ -50,6 +50,8 @@ pub(crate) enum AttemptError {
     InterimFlood,
     /// The attempt was abandoned after this timeout, and a retry has already been taken from the budget.
     AbandonedForRetry(ExpiredTimeout),
+    /// The attempt was abandoned in a silent tunnel, and a retry has already been taken from the budget.
+    TunnelLost,
     TimedOut(ExpiredTimeout),
     /// A gRPC call timed out while the backend was waiting for more messages. This is not a backend failure.
     GrpcIdleTimeout(ExpiredTimeout),
@@ -226,9 +228,7 @@ impl Attempt<'_> {
                     AttemptPhase::AwaitingFirstByte => {
                         match on_slow(self.client, self.upload.can_replay(), silent_since) {
                             SlowResponseAction::Reconnect => {
-                                return Poll::Ready(Err(AttemptError::ConnectionFailed(
-                                    "the tunnel was lost".to_owned(),
-                                )));
+                                return Poll::Ready(Err(AttemptError::TunnelLost));
                             }
                             SlowResponseAction::Retry => {
                                 return Poll::Ready(Err(AttemptError::AbandonedForRetry(

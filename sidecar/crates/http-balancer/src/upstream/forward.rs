@@ -325,6 +325,11 @@ impl Forwarder<'_> {
                 self.attempts.record_backend_timeout(pool, failure, timeout);
                 true
             }
+            // Even a new stream counts as reused, because its tunnel has worked before.
+            AttemptError::TunnelLost => {
+                self.attempts.record_connection_error(pool, "the tunnel was lost", true, latency);
+                true
+            }
             AttemptError::TimedOut(timeout) => {
                 self.attempts.record_backend_timeout(pool, AttemptFailure::ResponseTimedOut, timeout);
                 false
@@ -691,8 +696,7 @@ impl Forwarder<'_> {
             } else {
                 SlowResponseAction::KeepWaiting
             };
-            let is_retried = matches!(action, SlowResponseAction::Retry | SlowResponseAction::Reconnect);
-            if timeouts.fail_on_first_byte_timeout && !is_retried {
+            if timeouts.fail_on_first_byte_timeout && !action.is_retry() {
                 SlowResponseAction::TimedOut
             } else {
                 action

@@ -22,7 +22,7 @@ const MAX_PROBED_ALTERNATIVES: usize = 16;
 pub(crate) enum SlowResponseAction {
     /// Retry the request. The retry budget has already been charged.
     Retry,
-    /// Treat the connection as broken, because the network has lost its tunnel.
+    /// Like `Retry`, but the network has lost the tunnel, so the same backend may be tried again.
     Reconnect,
     /// Wait this long, then evaluate again.
     RecheckAfter(Duration),
@@ -30,6 +30,12 @@ pub(crate) enum SlowResponseAction {
     KeepWaiting,
     /// Fail the request, because its route allows no more time.
     TimedOut,
+}
+
+impl SlowResponseAction {
+    pub(super) fn is_retry(self) -> bool {
+        matches!(self, Self::Retry | Self::Reconnect)
+    }
 }
 
 /// Decides what to do with a retryable request that waits for `pool`'s backend. `host` is its `Host` header, and
@@ -53,7 +59,7 @@ pub(super) fn evaluate(
     } else {
         SlowResponseAction::KeepWaiting
     };
-    if action == SlowResponseAction::Retry && !upstream.try_charge_retry_budget(&pool.backend.address_label) {
+    if action.is_retry() && !upstream.try_charge_retry_budget(&pool.backend.address_label) {
         return SlowResponseAction::RecheckAfter(timeouts.first_byte);
     }
     action
