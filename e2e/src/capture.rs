@@ -1,8 +1,8 @@
 //! Captures the TCP connections between the pods of a local cluster, and tells tunnels from other traffic.
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    fs,
+    collections::{BTreeMap, BTreeSet, HashMap},
+    fs, iter,
     net::{IpAddr, SocketAddr},
     path::Path,
     process::Child,
@@ -20,6 +20,8 @@ use crate::{Cluster, mesh::PROPAGATION_TIMEOUT};
 const FILTER: &str = "tcp and (src and dst net 10.244.0.0/16 or src and dst net fd00:10:244::/56)";
 /// The start of the tunnel's ALPN names, which a ClientHello carries unencrypted.
 const ALPN_PREFIX: &[u8] = b"sidecar-mesh";
+const MAX_CLIENT_HELLO_LEN: usize = 2048;
+const EXCERPT_LEN: usize = 48;
 const FILE_HEADER_LEN: usize = 24;
 const RECORD_HEADER_LEN: usize = 16;
 const LINK_HEADER_LEN: usize = 20;
@@ -38,8 +40,8 @@ pub struct PacketCapture {
 #[derive(Debug, Default)]
 pub struct Connections {
     pub tunnels: BTreeSet<(IpAddr, SocketAddr)>,
-    /// Includes connections with the application's own TLS.
-    pub plaintext: BTreeSet<(IpAddr, SocketAddr)>,
+    /// Includes connections with the application's own TLS. Each has a description of its first bytes.
+    pub plaintext: BTreeMap<(IpAddr, SocketAddr), String>,
 }
 
 struct Segment<'a> {
@@ -85,27 +87,12 @@ impl PacketCapture {
         let ips: Vec<IpAddr> = ips.map(|entry| entry.ip.parse()).collect::<Result<_, _>>()?;
         let file = fs::read(&self.packets)?;
         let mut records = file.get(FILE_HEADER_LEN..).unwrap_or_default();
-        let mut is_client_by_start = HashMap::new();
-        let mut connections = Connections::default();
-        while let Some(packet) = next_packet(&mut records) {
-            let Segment { source, destination, sequence, flags, payload } =
-                Segment::parse(packet).context("tcpdump wrote a truncated packet")?;
-            if flags & SYN != 0 && ips.contains(&source.ip()) && ips.contains(&destination.ip()) {
-                is_client_by_start.insert((source, destination, sequence.wrapping_add(1)), flags & ACK == 0);
-            }
-            let offers_tunnel = || payload.windows(ALPN_PREFIX.len()).any(|bytes| bytes == ALPN_PREFIX);
-            match (is_client_by_start.get(&(source, destination, sequence)), payload) {
-                (None, _) | (_, []) | (Some(false), [TLS_HANDSHAKE | TLS_ALERT, ..]) => continue,
-                (Some(true), [TLS_HANDSHAKE, ..]) if offers_tunnel() => {
-                    connections.tunnels.insert((source.ip(), destination))
-                }
-                // A cache group has its own mutual TLS, outside the mesh.
-                (Some(true), [TLS_HANDSHAKE, ..]) if destination.port() == CACHE_GROUP_PORT => continue,
-                (Some(true), _) => connections.plaintext.insert((source.ip(), destination)),
-                (Some(false), _) => connections.plaintext.insert((destination.ip(), source)),
-            };
-        }
-        Ok(connections)
+        let segments: Option<Vec<_>> =
+            iter::from_fn(|| next_packet(&mut records)).map(Segment::parse).collect();
+        let mut segments = segments.context("tcpdump wrote a truncated packet")?;
+        segments
+            .retain(|segment| ips.contains(&segment.source.ip()) && ips.contains(&segment.destination.ip()));
+        Ok(Connections::classify(&segments))
     }
 }
 
@@ -115,6 +102,53 @@ impl Drop for PacketCapture {
         let _ = self.tcpdump.kill();
         let _ = self.tcpdump.wait();
     }
+}
+
+impl Connections {
+    fn classify(segments: &[Segment<'_>]) -> Self {
+        let mut payloads = HashMap::new();
+        for segment in segments.iter().filter(|segment| !segment.payload.is_empty()) {
+            // Keep the original, because a retransmission can be shorter.
+            payloads
+                .entry((segment.source, segment.destination, segment.sequence))
+                .or_insert(segment.payload);
+        }
+        let mut connections = Self::default();
+        for syn in segments.iter().filter(|segment| segment.flags & SYN != 0) {
+            let is_client = syn.flags & ACK == 0;
+            let (client, server) =
+                if is_client { (syn.source, syn.destination) } else { (syn.destination, syn.source) };
+            let sent = reassemble(syn.sequence.wrapping_add(1), |sequence| {
+                payloads.get(&(syn.source, syn.destination, sequence)).copied()
+            });
+            let offers_tunnel = sent.windows(ALPN_PREFIX.len()).any(|bytes| bytes == ALPN_PREFIX);
+            match (is_client, &sent[..]) {
+                (_, []) | (false, [TLS_HANDSHAKE | TLS_ALERT, ..]) => {}
+                (true, [TLS_HANDSHAKE, ..]) if offers_tunnel => {
+                    connections.tunnels.insert((client.ip(), server));
+                }
+                // A cache group has its own mutual TLS, outside the mesh.
+                (true, [TLS_HANDSHAKE, ..]) if server.port() == CACHE_GROUP_PORT => {}
+                _ => {
+                    let excerpt = sent.get(..EXCERPT_LEN).unwrap_or(&sent).escape_ascii();
+                    let description = format!("{} sent {} bytes: {excerpt}", syn.source, sent.len());
+                    connections.plaintext.entry((client.ip(), server)).or_insert(description);
+                }
+            }
+        }
+        connections
+    }
+}
+
+/// Joins the first segments that one side sent. A tunnel's ClientHello exceeds the MSS, and may end with its ALPN.
+fn reassemble<'a>(start: u32, payload_at: impl Fn(u32) -> Option<&'a [u8]>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while bytes.len() < MAX_CLIENT_HELLO_LEN
+        && let Some(payload) = payload_at(start.wrapping_add(bytes.len() as u32))
+    {
+        bytes.extend(payload);
+    }
+    bytes
 }
 
 /// Removes the first record of a pcap file, and returns its IP packet.
@@ -144,4 +178,42 @@ impl<'a> Segment<'a> {
 
 fn field<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
     bytes.get(offset..)?.first_chunk().copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MSS: usize = 1448;
+
+    /// Returns the numbers of tunnels and plaintext connections, after a client has sent these ranges of `sent`.
+    fn classify(sent: &[u8], ranges: &[(usize, usize)]) -> (usize, usize) {
+        let segment = |sequence, flags, payload| Segment {
+            source: ([10, 244, 0, 2], 40000).into(),
+            destination: ([10, 244, 0, 3], 15472).into(),
+            sequence,
+            flags,
+            payload,
+        };
+        let mut segments = vec![segment(u32::MAX, SYN, &sent[..0])];
+        segments.extend(ranges.iter().map(|&(start, end)| segment(start as u32, ACK, &sent[start..end])));
+        let connections = Connections::classify(&segments);
+        (connections.tunnels.len(), connections.plaintext.len())
+    }
+
+    #[test]
+    fn split_or_retransmitted_client_hello_is_a_tunnel() {
+        let hello = [&[TLS_HANDSHAKE; MSS - 10][..], b"\x0esidecar-mesh/3\x0esidecar-mesh/1"].concat();
+        let (whole, first, second) = ((0, hello.len()), (0, MSS), (MSS, hello.len()));
+        for ranges in [[whole, first], [first, second], [second, first]] {
+            assert_eq!(classify(&hello, &ranges), (1, 0), "{ranges:?}");
+        }
+    }
+
+    #[test]
+    fn other_traffic_to_tunnel_port_is_plaintext() {
+        for sent in [&b"GET /sidecar-mesh HTTP/1.1"[..], &[TLS_HANDSHAKE; 200]] {
+            assert_eq!(classify(sent, &[(0, sent.len())]), (0, 1));
+        }
+    }
 }
