@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use serde_json::json;
 use sidecar_base::housekeeping::REST_INTERVAL;
 use testkit::{
     Sidecar, free_port, get,
@@ -57,19 +58,39 @@ fn changed_file_ends_rest() {
     retry_with_timeout(REST_INTERVAL * 4 / 5, "the new port is open", connect).unwrap();
 }
 
+#[test]
+fn unchanged_managed_files_need_no_blocking_thread() {
+    let directory = tempfile::tempdir().unwrap();
+    let [source, target] = ["source", "target"].map(|name| directory.path().join(name));
+    fs::write(&source, "one").unwrap();
+    let files = json!({"directory": directory.path(), "items": [{"file": source, "path": "target"}]});
+    let sidecar = Sidecar::with_config(|_| json!({"files": files}).to_string());
+    for changed in [&source, &target] {
+        wait_for_active_threads(&sidecar, 1);
+        fs::write(changed, if changed == &source { "two" } else { "edited" }).unwrap();
+        retry("the source's content", || fs::read(&target).ok().filter(|content| content == b"two"));
+    }
+}
+
 /// Health checks continue at rest, so they are made rare.
 fn listener(port: u16, backend: &Backend) -> String {
     http_listener_yaml("web", port, &[backend.address]) + "  health: {interval: 5m}\n"
 }
 
 fn wait_until_at_rest(sidecar: &Sidecar) {
+    wait_for_active_threads(sidecar, 0);
+}
+
+fn wait_for_active_threads(sidecar: &Sidecar, max: usize) {
     let is_quiet = || {
         let before = context_switches(sidecar);
         assert!(!before.is_empty());
         thread::sleep(QUIET_PERIOD);
-        Ok((context_switches(sidecar) == before).then_some(()))
+        let after = context_switches(sidecar);
+        let active = after.iter().filter(|&(thread, count)| before.get(thread) != Some(count));
+        Ok((active.count() <= max).then_some(()))
     };
-    retry_with_timeout(Duration::from_secs(60), "no thread runs", is_quiet).unwrap();
+    retry_with_timeout(Duration::from_secs(60), "the threads sleep", is_quiet).unwrap();
 }
 
 /// Returns the counter of each thread.

@@ -35,6 +35,7 @@ pub struct FileMonitor {
     timer: HousekeepingTimer,
     is_notified_of_changes: bool,
     tolerates_delay: bool,
+    skips_notifications: bool,
 }
 
 impl FileMonitor {
@@ -42,6 +43,11 @@ impl FileMonitor {
     /// by the kubelet, which takes far longer to update a volume than a sidecar at rest takes to notice.
     pub fn for_injected_files() -> Self {
         Self { tolerates_delay: notifier::is_in_pod(), ..Self::default() }
+    }
+
+    /// Creates a monitor that checks every second, for files that may be too many for an inotify watch each.
+    pub fn without_notifications() -> Self {
+        Self { skips_notifications: true, ..Self::default() }
     }
 
     /// Waits until the next call of [`Self::needs_poll`] is due.
@@ -67,9 +73,11 @@ impl FileMonitor {
         }
         self.last_poll = Some(Instant::now());
         self.paths.clone_from(&paths);
+        let may_watch = !self.skips_notifications;
         let inspect = move || {
             let is_reliable = paths.iter().all(|path| has_reliable_metadata(path));
-            is_reliable.then(|| (paths.iter().all(|path| notifier::watch(path)), versions_of(&paths)))
+            is_reliable
+                .then(|| (may_watch && paths.iter().all(|path| notifier::watch(path)), versions_of(&paths)))
         };
         let (is_watched, versions) = run_poll(inspect).await.flatten().unzip();
         self.is_notified_of_changes = is_watched == Some(true);

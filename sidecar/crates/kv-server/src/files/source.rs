@@ -15,13 +15,9 @@ use futures::{
 };
 use sidecar_base::{
     problem::Problem,
-    watched_file::{FileVersion, StableReader, open_regular_file, redact_path},
+    watched_file::{FileMonitor, FileVersion, StableReader, open_regular_file, redact_path},
 };
-use tokio::{
-    sync::watch,
-    task,
-    time::{MissedTickBehavior, interval},
-};
+use tokio::{sync::watch, task};
 
 use crate::{KeyListing, KvHandle, PrefixValues, PreviouslySeenKey, StoreClosed};
 pub(super) use sidecar_base::watched_file::FILE_POLL_INTERVAL;
@@ -145,20 +141,22 @@ pub(super) fn watch_file(path: &str, max_size: u64) -> SourceStream {
 /// Like [`watch_file`], for several files. Each item is a consistent snapshot, even while the kubelet swaps
 /// their directory.
 pub(super) fn watch_files(paths: &[&str], max_size: u64) -> BoxStream<'static, Vec<SourceUpdate>> {
-    let mut ticks = interval(FILE_POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let monitor = FileMonitor::without_notifications();
     let paths = paths.iter().map(PathBuf::from).collect();
     let poller =
         FilePoller { paths, max_size, last_versions: Vec::new(), reader: StableReader::for_startup() };
-    let contents = stream::unfold((ticks, poller), |(mut ticks, mut poller)| async move {
+    let contents = stream::unfold((monitor, poller), |(mut monitor, mut poller)| async move {
         loop {
-            ticks.tick().await;
+            monitor.tick().await;
+            if !monitor.needs_poll(poller.paths.clone()).await {
+                continue;
+            }
             // Use a blocking thread, because files can be large and a network file system may hang.
             let poll = task::spawn_blocking(move || (poller.read_if_changed(), poller));
             let (updates, next) = poll.await.ok()?;
             poller = next;
             if let Some(updates) = updates {
-                return Some((updates, (ticks, poller)));
+                return Some((updates, (monitor, poller)));
             }
         }
     });

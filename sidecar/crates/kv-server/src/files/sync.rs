@@ -10,11 +10,15 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt;
-use sidecar_base::{disk::FileStamp, problem::Problem, watched_file::sha256_digest};
+use sidecar_base::{
+    disk::FileStamp,
+    problem::Problem,
+    watched_file::{FileMonitor, sha256_digest},
+};
 use tokio::{
     sync::Semaphore,
     task,
-    time::{Instant, MissedTickBehavior, interval, sleep_until},
+    time::{Instant, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +28,7 @@ use super::{
     command::{self, CommandError},
     lost_keys::TemplateKeys,
     reload::HttpContext,
-    source::{FILE_POLL_INTERVAL, SourceUpdate},
+    source::SourceUpdate,
     state::{FileState, ManagedFile, source_pending},
     target::Digest,
 };
@@ -140,8 +144,7 @@ pub(super) async fn sync_file(
         has_notified_application: false,
     };
     let mut contents = entry.watch_source(&syncer.context.template_keys);
-    let mut poll_timer = interval(FILE_POLL_INTERVAL);
-    poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut monitor = FileMonitor::without_notifications();
     let mut retry_content = None;
     let mut retry_at = Instant::now();
     let mut backoff = RestoreBackoff::default();
@@ -162,8 +165,9 @@ pub(super) async fn sync_file(
                 }
             },
             () = sleep_until(retry_at), if retry_content.is_some() => retry_content.take().unwrap_or_default(),
-            _ = poll_timer.tick() => {
-                if syncer.detect_external_change().await {
+            () = monitor.tick() => {
+                let paths = vec![entry.target.full_path(entry.path())];
+                if monitor.needs_poll(paths).await && syncer.detect_external_change().await {
                     let delay = backoff.schedule_restore();
                     syncer.report_external_change(delay);
                 }

@@ -38,6 +38,11 @@ impl TargetDirectory {
         Self(path.into())
     }
 
+    /// Returns a path for checking metadata. It is not for reading or writing, because it may lead through symlinks.
+    pub(super) fn full_path(&self, path: &FilePath) -> PathBuf {
+        self.0.join(path.as_str())
+    }
+
     /// Returns the digest and version of the file at `path`, if it exists.
     pub(super) fn inspect(
         &self,
@@ -63,7 +68,7 @@ impl TargetDirectory {
 
     /// Returns a file's modification time, in milliseconds since the Unix epoch.
     pub(super) fn modified_at_millis(&self, path: &FilePath) -> Option<u64> {
-        let modified = fs::symlink_metadata(self.0.join(path.as_str())).ok()?.modified().ok()?;
+        let modified = fs::symlink_metadata(self.full_path(path)).ok()?.modified().ok()?;
         modified.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
     }
 
