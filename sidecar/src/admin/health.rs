@@ -75,6 +75,8 @@ pub struct SidecarHealth {
     /// The problems that the parts report once the sidecar has started.
     problems: watch::Sender<Vec<SidecarProblem>>,
     rejected_listeners: watch::Sender<Vec<RejectedListener>>,
+    /// Why the previous configuration is still in use.
+    reload_errors: watch::Sender<Vec<String>>,
     config_status: watch::Sender<SidecarStatus>,
     created_at: Instant,
     /// Time of the control loop's last heartbeat, in milliseconds since `created_at`.
@@ -89,6 +91,7 @@ impl SidecarHealth {
             phase: watch::Sender::new(LifecyclePhase::Starting(waiting)),
             problems: watch::Sender::default(),
             rejected_listeners: watch::Sender::default(),
+            reload_errors: watch::Sender::default(),
             config_status: watch::Sender::new(SidecarStatus {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 ..SidecarStatus::default()
@@ -122,10 +125,16 @@ impl SidecarHealth {
         self.phase.send_replace(phase);
     }
 
-    /// Returns a message for each rejected listener, followed by the problems of the sidecar itself.
+    /// Returns a message for each reload error and rejected listener, followed by the problems of the sidecar itself.
     pub fn warnings(&self) -> Vec<String> {
-        let rejected = self.rejected_listeners.borrow().iter().map(ToString::to_string).collect::<Vec<_>>();
-        rejected.into_iter().chain(remarks(&self.problems.borrow())).collect()
+        let mut warnings = self.reload_errors.borrow().clone();
+        warnings.extend(self.rejected_listeners.borrow().iter().map(ToString::to_string));
+        warnings.extend(remarks(&self.problems.borrow()));
+        warnings
+    }
+
+    pub(crate) fn set_reload_errors(&self, errors: Vec<String>) {
+        self.reload_errors.send_replace(errors);
     }
 
     pub(crate) fn set_rejected_listeners(&self, rejected: Vec<RejectedListener>) {

@@ -181,11 +181,7 @@ impl AdminEndpoints {
 
     /// Renders the `sidecar top` view as an HTML page.
     fn handle_status_page(&self) -> Response<Full<Bytes>> {
-        let mut notes = self.health.warnings();
-        for rejected in self.health.config_status().refused {
-            let problems = rejected.problems.into_iter();
-            notes.extend(problems.map(|problem| format!("rejected configuration: {problem}")));
-        }
+        let notes = self.health.warnings();
         let mut status_page = self.status_page.lock();
         match status_page.render(&self.instance_name, &notes, || self.encode_metrics().unwrap_or_default()) {
             Ok(page) => {

@@ -30,7 +30,7 @@ pub(super) struct ConfigSelector {
     file_lag: FileLag,
     /// The last rejected configuration from each source, so that it is not reported twice.
     rejected: HashMap<ConfigOrigin, RejectedConfiguration>,
-    /// For each source that has no configuration yet, a description of what is missing.
+    /// For each source that has no configuration, a description of what is missing.
     missing: HashMap<ConfigOrigin, String>,
 }
 
@@ -107,6 +107,12 @@ impl ConfigSelector {
                 missing,
                 "configuration source is unavailable; keeping the current configuration"
             );
+            // With two sources, one of them may lag, and the operator reports a missing policy.
+            if self.input.has_no_api_server_source() {
+                self.metrics.record_config_rejected();
+                self.rejected.remove(&origin);
+                self.missing.insert(origin, missing);
+            }
         } else if self.missing.get(&origin) != Some(&missing) {
             if self.input.is_required() {
                 return Err(format!("no configuration: {missing}"));
@@ -159,13 +165,13 @@ impl ConfigSelector {
         Ok(())
     }
 
-    pub(super) fn has_rejected(&self) -> bool {
-        !self.rejected.is_empty()
+    pub(super) fn has_reload_errors(&self) -> bool {
+        !self.rejected.is_empty() || !self.missing.is_empty()
     }
 
-    /// Publishes the active and rejected configurations to `/status`. A configuration that several sources
-    /// delivered is listed once. The active configuration is reported as rejected if one of its listeners
-    /// failed.
+    /// Publishes the active and rejected configurations to `/status` and `/ready`. A configuration that
+    /// several sources delivered is listed once. The active configuration is reported as rejected if one of its
+    /// listeners failed.
     pub(super) fn publish_status(&self, failures: &[RejectedListener]) {
         let version = self.active.as_ref();
         let generation = version.and_then(|version| Some(version.policy.as_ref()?.generation));
@@ -173,6 +179,11 @@ impl ConfigSelector {
         let mut rejected: Vec<RejectedConfiguration> = self.rejected.values().cloned().collect();
         rejected.sort_by(|a, b| a.hash.cmp(&b.hash));
         rejected.dedup_by(|a, b| a.hash == b.hash);
+        let problems = rejected.iter().flat_map(|config| &config.problems);
+        let invalid = problems.map(|problem| format!("rejected configuration: {problem}"));
+        let missing =
+            self.missing.values().map(|missing| format!("failed to read the configuration: {missing}"));
+        self.health.set_reload_errors(invalid.chain(missing).collect());
         let fully_applied = failures.is_empty();
         if let Some(hash) = hash.clone().filter(|_| !fully_applied) {
             rejected.push(RejectedConfiguration { hash, problems: truncate_problems(failures) });

@@ -142,6 +142,7 @@ impl ControlLoop {
                     self.services.cluster.set_relay_url(None);
                 }
                 self.selector.report_missing(origin, description)?;
+                self.selector.publish_status(self.services.failed_listeners());
                 origin
             }
         };
@@ -203,7 +204,7 @@ impl ControlLoop {
             && self.services.listeners.retry(config).await
         {
             if self.services.failed_listeners().is_empty() {
-                self.metrics.record_config_applied(None, !self.selector.has_rejected());
+                self.metrics.record_config_applied(None, !self.selector.has_reload_errors());
             }
             self.on_listeners_changed();
         }

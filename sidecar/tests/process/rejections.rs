@@ -66,6 +66,27 @@ fn bind_failure_does_not_block_other_listeners() {
 }
 
 #[test]
+fn invalid_or_deleted_file_fails_reload_until_restored() {
+    let backend = Backend::start("one");
+    let config = |port| config_with_http_listeners(&[http_listener_yaml("web", port, &[backend.address])]);
+    let sidecar = Sidecar::with_config(config);
+    let ready = || get(sidecar.admin_address, "/ready").filter(|(status, _)| *status == 200);
+    for (content, reason) in [(Some("{x"), "rejected configuration: "), (None, "No such file")] {
+        match content {
+            Some(content) => sidecar.write_config(content),
+            None => std::fs::remove_file(sidecar.config_path()).unwrap(),
+        }
+        wait_for_metric_line(&sidecar, "sidecar_config_last_reload_success 0");
+        retry(reason, || ready().filter(|(_, body)| body.contains(reason)));
+        assert_eq!(get(sidecar.address, "/"), Some((200, "one".to_owned())));
+
+        sidecar.write_config(&config(sidecar.address.port()));
+        wait_for_metric_line(&sidecar, "sidecar_config_last_reload_success 1");
+        retry("the warning to clear", || ready().filter(|(_, body)| body == "ready\n"));
+    }
+}
+
+#[test]
 fn only_first_start_waits_for_all_listeners() {
     let backend = Backend::start("one");
     let web = free_port();
