@@ -87,7 +87,12 @@ impl Dialer {
         Self { identity, sidecar_port, tunnels: Arc::default(), tls_configs: Mutex::default() }
     }
 
-    pub(super) async fn dial(&self, request: DialRequest<'_>) -> Result<DialedTunnel, TunnelFailure> {
+    /// Calls `on_connect` when the peer has accepted the TCP connection.
+    pub(super) async fn dial(
+        &self,
+        request: DialRequest<'_>,
+        on_connect: impl Fn(),
+    ) -> Result<DialedTunnel, TunnelFailure> {
         let DialRequest { plan, deadline, .. } = request;
         let connect_deadline = match request.gives_up_early {
             true => deadline.min(Instant::now() + FALLBACK_CONNECT_TIMEOUT),
@@ -104,8 +109,9 @@ impl Dialer {
         loop {
             let connected = timeout_at(connect_deadline, self.connect(request)).await;
             let (socket, port) = connected
-                .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no response")))
+                .map_err(|_| self.connect_timeout(request))?
                 .map_err(|error| self.connect_failure(request, &error))?;
+            on_connect();
             attempts += 1;
             let error = match timeout_at(deadline, self.handshake(socket, port, request)).await {
                 Ok(Ok(dialed)) => return Ok(dialed),
@@ -148,6 +154,10 @@ impl Dialer {
                 Ok(connected) = second => Ok(connected),
             },
         }
+    }
+
+    pub(super) fn connect_timeout(&self, request: DialRequest<'_>) -> TunnelFailure {
+        self.connect_failure(request, &io::Error::new(io::ErrorKind::TimedOut, "no response"))
     }
 
     fn connect_failure(&self, request: DialRequest<'_>, error: &io::Error) -> TunnelFailure {

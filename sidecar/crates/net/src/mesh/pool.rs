@@ -4,7 +4,10 @@ use std::{
     collections::HashMap,
     io,
     net::SocketAddr,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     thread::{self, ThreadId},
     time::Duration,
 };
@@ -30,8 +33,16 @@ const PORT_CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) struct TunnelPool {
     pub(super) dialer: Dialer,
-    /// The caller that dials holds the slot's lock.
-    slots: Mutex<HashMap<PoolKey, Arc<tokio::sync::Mutex<Slot>>>>,
+    entries: Mutex<HashMap<PoolKey, Arc<PoolEntry>>>,
+}
+
+#[derive(Default)]
+struct PoolEntry {
+    /// The caller that dials holds this lock.
+    slot: tokio::sync::Mutex<Slot>,
+    /// Whether the peer has accepted a connection since its last tunnel ended. This tells a caller that times out
+    /// waiting for the lock whether the port or the handshake is at fault.
+    has_connected: AtomicBool,
 }
 
 #[derive(PartialEq, Eq, Hash)]
@@ -62,7 +73,7 @@ enum Slot {
 
 impl TunnelPool {
     pub(super) fn new(dialer: Dialer) -> Self {
-        Self { dialer, slots: Mutex::default() }
+        Self { dialer, entries: Mutex::default() }
     }
 
     /// Opens a stream in a shared tunnel, or else a dedicated tunnel.
@@ -103,18 +114,25 @@ impl TunnelPool {
     /// Forgets the destinations without a tunnel.
     pub(super) fn sweep(&self) {
         let is_open = |slot: &Slot| matches!(slot, Slot::Open { tunnel, .. } if tunnel.strong_count() > 0);
-        self.slots.lock().retain(|_, slot| Arc::get_mut(slot).is_none_or(|unused| is_open(unused.get_mut())));
+        self.entries
+            .lock()
+            .retain(|_, entry| Arc::get_mut(entry).is_none_or(|unused| is_open(unused.slot.get_mut())));
     }
 
     async fn get_or_dial(&self, request: DialRequest<'_>) -> Result<DialedTunnel, TunnelFailure> {
         // Boxed, because most calls need no handshake.
-        let dial = |may_share| Box::pin(self.dialer.dial(DialRequest { may_share, ..request }));
+        let dial_dedicated =
+            || Box::pin(self.dialer.dial(DialRequest { may_share: false, ..request }, || {}));
         if !request.may_share {
-            return dial(false).await;
+            return dial_dedicated().await;
         }
         let started = Instant::now();
-        let Ok(mut slot) = timeout_at(request.deadline, self.slot(request).lock_owned()).await else {
-            return Err(self.failure(request, request.plan.port, &no_answer()));
+        let entry = self.entry(request);
+        let Ok(mut slot) = timeout_at(request.deadline, entry.slot.lock()).await else {
+            return Err(match entry.has_connected.load(Ordering::Relaxed) {
+                true => self.failure(request, request.plan.port, &no_answer()),
+                false => self.dialer.connect_timeout(request),
+            });
         };
         match &mut *slot {
             Slot::Open { tunnel, port, checked_at } => match tunnel.upgrade() {
@@ -125,11 +143,14 @@ impl TunnelPool {
                     }
                     return Ok(DialedTunnel::Shared(tunnel, *port));
                 }
-                unusable => unusable.iter().for_each(|tunnel| tunnel.retire()),
+                unusable => {
+                    unusable.iter().for_each(|tunnel| tunnel.retire());
+                    entry.has_connected.store(false, Ordering::Relaxed);
+                }
             },
             Slot::Unsupported => {
                 drop(slot);
-                return dial(false).await;
+                return dial_dedicated().await;
             }
             // A caller that has waited for a dial shares its failure, unless it can afford to wait longer.
             Slot::Failed { failure, at }
@@ -140,7 +161,8 @@ impl TunnelPool {
             }
             Slot::Empty | Slot::Failed { .. } => {}
         }
-        let dialed = dial(true).await;
+        let on_connect = || entry.has_connected.store(true, Ordering::Relaxed);
+        let dialed = Box::pin(self.dialer.dial(request, on_connect)).await;
         *slot = match &dialed {
             Ok(DialedTunnel::Shared(tunnel, port)) => {
                 Slot::Open { tunnel: Arc::downgrade(tunnel), port: *port, checked_at: Instant::now() }
@@ -151,14 +173,14 @@ impl TunnelPool {
         dialed
     }
 
-    fn slot(&self, request: DialRequest<'_>) -> Arc<tokio::sync::Mutex<Slot>> {
+    fn entry(&self, request: DialRequest<'_>) -> Arc<PoolEntry> {
         let key = PoolKey {
             thread: thread::current().id(),
             destination: SocketAddr::new(request.ip, request.header.port),
             server: request.plan.server.clone(),
             pod_uid: request.plan.pod_uid.clone(),
         };
-        Arc::clone(self.slots.lock().entry(key).or_default())
+        Arc::clone(self.entries.lock().entry(key).or_default())
     }
 
     fn failure(&self, request: DialRequest<'_>, port: TunnelPort, error: &io::Error) -> TunnelFailure {
@@ -173,5 +195,58 @@ async fn check_port(tunnel: Arc<SharedTunnel>, address: SocketAddr) {
     match timeout(PORT_CHECK_TIMEOUT, connect_tcp(address, options)).await {
         Ok(Ok(socket)) => socket.reset_on_close(),
         _ => tunnel.retire(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+    use crate::{
+        mesh::{TunnelHeader, TunnelProtocol, plan::TunnelPlan},
+        tls::WorkloadIdentity,
+    };
+
+    #[tokio::test]
+    async fn waiting_caller_reports_same_reason_as_dialing_caller() {
+        let plan = TunnelPlan {
+            port: TunnelPort::Sidecar,
+            tries_both_ports: false,
+            server: None,
+            pod_uid: None,
+            is_optional: false,
+            is_cluster_ip: false,
+        };
+        let header = TunnelHeader {
+            port: 80,
+            protocol: TunnelProtocol::Opaque,
+            service: String::new(),
+            pod_uid: None,
+            is_health_check: false,
+            is_pooled: false,
+        };
+        // The first connection fills the backlog, so the kernel drops later ones.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap();
+        let _listener = socket.listen(0).unwrap();
+        let request = || DialRequest {
+            ip: address.ip(),
+            plan: &plan,
+            header: &header,
+            deadline: Instant::now() + Duration::from_millis(500),
+            reply_deadline: None,
+            gives_up_early: false,
+            may_share: true,
+        };
+        for expected in [EdgeTransport::HandshakeFailed, EdgeTransport::Blocked] {
+            let pool = TunnelPool::new(Dialer::new(WorkloadIdentity::default(), address.port()));
+            let reason = async || pool.open(request()).await.err().map(|failure| failure.reason);
+            assert_eq!(reason().await, Some(expected), "while dialing");
+            let entry = pool.entry(request());
+            let _dialing = entry.slot.lock().await;
+            assert_eq!(reason().await, Some(expected), "while waiting");
+        }
     }
 }
