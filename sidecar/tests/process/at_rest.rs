@@ -88,7 +88,7 @@ fn wait_for_active_threads(sidecar: &Sidecar, max: usize) {
         thread::sleep(QUIET_PERIOD);
         let after = context_switches(sidecar);
         let active = after.iter().filter(|&(thread, count)| before.get(thread) != Some(count));
-        Ok((active.count() <= max).then_some(()))
+        Ok((after.len() == before.len() && active.count() <= max).then_some(()))
     };
     retry_with_timeout(Duration::from_secs(60), "the threads sleep", is_quiet).unwrap();
 }
