@@ -41,7 +41,14 @@ func busyOutage(r *run) {
 	reachStage(r)
 	r.check(r.network.SetForwarding(false))
 	r.beginCall("other")
-	finishAcross(r, func() { awaitEndOfOutage(r) })
+	var ended time.Time
+	finishAcross(r, func() {
+		awaitEndOfOutage(r)
+		ended = time.Now()
+	})
+	if refusedAfterOutage.covers(r.Case) {
+		r.sleep(time.Until(ended.Add(refusalLimit)))
+	}
 	r.observeReply("next call", r.beginCall(""))
 }
 

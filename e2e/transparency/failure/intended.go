@@ -6,8 +6,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"sidecar.io/transparency/control"
+	"sidecar.io/transparency/testbed"
 )
 
 // The keys of the observations that may differ.
@@ -17,7 +19,10 @@ const (
 	executionsKey = "server's executions"
 )
 
-const maxRetries = 2
+const (
+	maxRetries   = 2
+	refusalLimit = 2 * time.Second
+)
 
 // difference is a way in which the sidecar is meant to differ from a direct connection. Faults do not belong here.
 type difference struct {
@@ -29,7 +34,8 @@ type difference struct {
 }
 
 var intended = []difference{
-	earlyAccept, pooling, errorResponse, lateCancel, safeRetry, silentTunnel, crossedGoAway, listenerKeepalive,
+	earlyAccept, pooling, errorResponse, lateCancel, safeRetry, silentTunnel, refusedAfterOutage, crossedGoAway,
+	listenerKeepalive,
 }
 
 var earlyAccept = difference{
@@ -87,6 +93,12 @@ var silentTunnel = difference{
 		"proxy has sent into it is retried if that is safe, once the pod answers through a new tunnel. Any other " +
 		"waits for up to five minutes, as on any pooled connection.",
 	covers: Case.hasHTTPProxy,
+}
+
+var refusedAfterOutage = difference{
+	text: "Once a connection to a meshed pod's IP has timed out after 30 s, `connect()` to that port is refused, so " +
+		"that clients try their next host. This ends within 2 s of the network's recovery.",
+	covers: func(c Case) bool { return c.Path == testbed.MeshPod && c.IsLong() },
 }
 
 var crossedGoAway = difference{
