@@ -1,0 +1,3 @@
+module sidecar.io/s3-reads
+
+go 1.26.0
