@@ -13,7 +13,7 @@ describe = @awk -F ':.*\#\# ' 'BEGIN {print "$(1)"} /^($(2)):.*\#\# / {printf " 
 .PHONY: help
 help:
 	$(call describe,Try it,try|demo|cluster-up|cluster-down)
-	$(call describe,Build,build|generate|image)
+	$(call describe,Build,build|generate|image|docs|docs-serve)
 	$(call describe,Test,test|test-all|test-unit|lint)
 	$(call describe,More,help-all)
 
@@ -318,6 +318,14 @@ audit: ## Check all dependencies against the advisory database (needs the networ
 generate: ## Regenerate the CRDs, reference docs, chart files and deploy/
 	$(CARGO) build --workspace --bins --examples
 	hack/generate
+
+.PHONY: docs
+docs: ## Build the manual's site in target/site, and check its links
+	"$$(hack/tool python-clients hack/site/requirements.txt)" -B hack/site/build.py
+
+.PHONY: docs-serve
+docs-serve: docs ## Build the manual's site, and serve it at http://127.0.0.1:8000
+	python3 -m http.server --bind 127.0.0.1 --directory target/site 8000
 
 .PHONY: image
 image: ## Build the images with docker, podman or buildah, whichever is installed
