@@ -291,6 +291,20 @@ mod privileged {
     }
 
     #[test]
+    fn silent_plaintext_connection_survives_request_rules() {
+        let Some(pods) = Pods::start(&permissive()) else { return };
+        pods.listen(80, serve_client_id);
+        let [mut http, tcp] = [80; 2].map(|port| pods.connect(port));
+        thread::sleep(PAUSE);
+        let rule = json!({"to": ["cart"], "networks": ["10.0.0.3/32"], "requests": [{"method": "POST"}]});
+        pods.set_access(&json!({"mode": "Strict", "allow": [rule]}));
+        retry("the rule applies", || pods.sidecar.log().contains("applied mode=Strict").then_some(()));
+        thread::sleep(PAUSE);
+        assert_eq!(post(&mut http).0, 200);
+        assert_reset(tcp, "PING\r\n");
+    }
+
+    #[test]
     fn networks_admit_plaintext_without_certificate() {
         let Some(network) = reexec_in_netns().then(PodNetwork::create) else { return };
         let [server, admitted, other] = [2, 3, 4].map(|host| network.add_pod(host));

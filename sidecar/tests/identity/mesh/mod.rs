@@ -15,6 +15,7 @@ mod pairing;
 mod pass_through;
 mod protocols;
 mod requests;
+mod rule_changes;
 mod sharing;
 mod tunnel;
 mod updates;
@@ -30,6 +31,8 @@ use serde_json::{Value, json};
 use testkit::{STEP_TIMEOUT, Sidecar, free_port, mesh::service_edges, retry};
 
 const WEB_ID: &str = "spiffe://cluster.local/ns/shop/sa/web";
+/// A POST is never retried once a backend may have seen it. This one has a forged identity header.
+const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nsidecar-client-id: forged\r\nContent-Length: 0\r\n\r\n";
 
 fn permissive() -> Value {
     json!({})
@@ -88,19 +91,22 @@ fn connect(address: SocketAddr) -> BufReader<TcpStream> {
     BufReader::new(stream)
 }
 
-/// Sends a POST, which is never retried once a backend may have seen it. It has a forged identity header.
 fn post(stream: &mut BufReader<TcpStream>) -> (u16, String) {
-    send(stream, "POST / HTTP/1.1\r\nHost: a\r\nsidecar-client-id: forged\r\nContent-Length: 0\r\n\r\n")
+    send(stream, POST)
 }
 
 /// Returns the status and the body of the response.
 fn send(stream: &mut BufReader<TcpStream>, request: &str) -> (u16, String) {
-    stream.get_mut().write_all(request.as_bytes()).unwrap();
-    let head = read_head(stream).unwrap().to_ascii_lowercase();
+    try_send(stream, request).expect("the connection ended without a response")
+}
+
+fn try_send(stream: &mut BufReader<TcpStream>, request: &str) -> Option<(u16, String)> {
+    stream.get_mut().write_all(request.as_bytes()).ok()?;
+    let head = read_head(stream)?.to_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
     let mut body = vec![0; length.parse().unwrap()];
     stream.read_exact(&mut body).unwrap();
-    (head[9..12].parse().unwrap(), String::from_utf8(body).unwrap())
+    Some((head[9..12].parse().unwrap(), String::from_utf8(body).unwrap()))
 }
 
 fn read_line(stream: &mut BufReader<TcpStream>) -> std::io::Result<String> {

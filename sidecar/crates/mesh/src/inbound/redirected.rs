@@ -120,8 +120,9 @@ async fn wait_for_opening(
     {
         return Ok((Some(opening), None));
     }
-    let admission = state.server.plaintext_admission(addresses);
-    if admission == Admission::Nothing || matches!(delivery, Delivery::Written(_)) {
+    if state.server.plaintext_admission(addresses) == Admission::Nothing
+        || matches!(delivery, Delivery::Written(_))
+    {
         return Ok((None, None));
     }
     let server = match application::connect(addresses).await {
@@ -143,10 +144,12 @@ async fn wait_for_opening(
                 state.server_first.record(port, true);
                 None
             }
-            Ok(FirstMessage::Other) => (admission == Admission::HttpOnly).then_some(Opening::Http),
+            Ok(FirstMessage::Other) => {
+                (state.server.plaintext_admission(addresses) == Admission::HttpOnly).then_some(Opening::Http)
+            }
             Err(error) => return Ok((None, Some(Err(error)))),
         },
-        () = state.server.wait_until_restricted(addresses, admission) => opening_within(client, SILENCE_TIMEOUT).await?,
+        () = state.server.wait_until_rejected(addresses) => opening_within(client, SILENCE_TIMEOUT).await?,
     };
     Ok((opening, Some(Ok(server))))
 }

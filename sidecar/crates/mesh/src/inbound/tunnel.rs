@@ -54,7 +54,7 @@ pub(super) async fn open(
     let is_http =
         matches!(delivery, Delivery::Http | Delivery::Written(WrittenListener { is_http: true, .. }));
     let protocol = if is_http { EdgeProtocol::Http } else { EdgeProtocol::Tcp };
-    let caller = match state.server.authorize(&request, protocol) {
+    let caller = match state.server.authorize(&request, protocol, is_undeclared) {
         Ok(caller) => caller,
         Err(caller) => {
             caller.record_connection(Outcome::Denied);

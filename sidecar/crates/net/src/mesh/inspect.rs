@@ -39,7 +39,8 @@ pub enum Inspection {
     Empty,
 }
 
-/// Waits until either side reveals the protocol.
+/// Waits until either side reveals the protocol. Fails if that is not HTTP, and the caller may only send requests
+/// by then.
 pub async fn inspect(tunnel: &mut Tunnel, application: &mut Stream) -> io::Result<Inspection> {
     let mut received = Vec::new();
     let mut forwarded = 0;
@@ -58,18 +59,35 @@ pub async fn inspect(tunnel: &mut Tunnel, application: &mut Stream) -> io::Resul
         if let Some(content) = classify_first_line(&received) {
             break content;
         }
+        if !may_stay_unparsed(tunnel) {
+            break Content::Http;
+        }
         // After a failed write, the relay still delivers what the application has sent.
         if count == 0 || application.write_all(&received[forwarded..]).await.is_err() {
             break Content::Opaque;
         }
         forwarded = received.len();
     };
+    let is_http = matches!(content, Content::Http);
+    if !is_http {
+        let is_allowed = may_stay_unparsed(tunnel);
+        if let Some(caller) = tunnel.caller().filter(|caller| caller.request_rules().is_some()) {
+            caller.log_denial(format_args!("use anything but HTTP"), !is_allowed);
+        }
+        if !is_allowed {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+    }
     if matches!(content, Content::UnsupportedHttp) {
         tunnel.forbid_client_id_header();
     }
-    let is_http = matches!(content, Content::Http);
     tunnel.put_back(if is_http { &received } else { &received[forwarded..] });
     Ok(if is_http { Inspection::Http { has_forwarded: forwarded > 0 } } else { Inspection::Opaque })
+}
+
+/// Returns `true` if bytes may pass without being parsed. From then on, rules that need parsing revoke the caller.
+fn may_stay_unparsed(tunnel: &Tunnel) -> bool {
+    tunnel.caller().is_none_or(|caller| caller.try_stop_parsing())
 }
 
 /// Appends to a first line, and holds no buffer while the caller is silent.

@@ -180,12 +180,10 @@ impl TunnelServer {
         self.access.admission(None, addresses)
     }
 
-    /// Waits until a plaintext caller has lost some of its `admission`.
-    pub async fn wait_until_restricted(&self, addresses: &CallAddresses, admission: Admission) {
+    /// Waits until the rules accept nothing from a plaintext caller.
+    pub async fn wait_until_rejected(&self, addresses: &CallAddresses) {
         let mut changes = self.access.rule_changes();
-        while [Admission::Any, admission].contains(&self.plaintext_admission(addresses))
-            && changes.changed().await.is_ok()
-        {}
+        while self.plaintext_admission(addresses) != Admission::Nothing && changes.changed().await.is_ok() {}
     }
 
     /// Applies the access rules to a caller without an identity. Returns `None` after rejecting it.
@@ -215,20 +213,26 @@ impl TunnelServer {
         socket.reset_on_close();
     }
 
-    /// Applies the access rules. Returns `Err` with the caller if it must be rejected.
+    /// Applies the access rules. Returns `Err` with the caller if it must be rejected. A tunnel that `is_undeclared`
+    /// may still turn out to carry HTTP, so request rules admit it until it is [inspected](super::inspect).
     pub fn authorize(
         &self,
         request: &TunnelRequest,
         protocol: EdgeProtocol,
+        is_undeclared: bool,
     ) -> Result<Arc<Caller>, Arc<Caller>> {
-        self.admit(&request.identity, &request.header, request.addresses, protocol)
+        // A probe carries no bytes, so any rule for the port admits it.
+        let is_unparsed = protocol != EdgeProtocol::Http
+            && !is_undeclared
+            && request.header.protocol != TunnelProtocol::Probe;
+        self.admit(&request.identity, &request.header, request.addresses, protocol, is_unparsed)
     }
 
     /// Counts an accepted tunnel as HTTP from now on. A caller that is no longer allowed stays revoked.
     pub fn count_as_http(&self, tunnel: &mut Tunnel, header: &TunnelHeader) {
         if let Some(caller) = tunnel.caller().filter(|caller| !caller.is_revoked())
             && let Some(identity) = caller.identity()
-            && let Ok(caller) = self.admit(identity, header, caller.addresses, EdgeProtocol::Http)
+            && let Ok(caller) = self.admit(identity, header, caller.addresses, EdgeProtocol::Http, false)
         {
             tunnel.set_caller(caller);
         }
@@ -240,6 +244,7 @@ impl TunnelServer {
         header: &TunnelHeader,
         addresses: CallAddresses,
         protocol: EdgeProtocol,
+        is_unparsed: bool,
     ) -> Result<Arc<Caller>, Arc<Caller>> {
         let key = EdgeKey {
             direction: Direction::Inbound,
@@ -253,8 +258,6 @@ impl TunnelServer {
             if header.is_health_check { self.edges.record_health_check(key) } else { self.edges.get(key) };
         let kind =
             CallerKind::Tunnel { identity: Arc::clone(identity), is_health_check: header.is_health_check };
-        // A probe carries no bytes, so any rule for the port admits it.
-        let is_unparsed = protocol != EdgeProtocol::Http && header.protocol != TunnelProtocol::Probe;
         let caller = Caller::new(kind, addresses, edge, is_unparsed, self.access.rule_changes());
         if self.access.admit(&caller) { Ok(caller) } else { Err(caller) }
     }
