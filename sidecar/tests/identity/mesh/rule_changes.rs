@@ -99,3 +99,25 @@ fn silent_connection_cannot_evade_request_rules() {
         assert!(!reply.starts_with(opening.as_bytes()), "{opening:?} has reached the application");
     }
 }
+
+#[test]
+fn denied_caller_that_speaks_late_gets_response() {
+    let (address, [_client, server]) =
+        start(start_server(pod_ip(1), serve_client_id), &allow_only("shop/checkout"));
+    // The sidecar waits only briefly for the request, which a busy machine may fail to send in time.
+    let (status, body) = retry("a response", || {
+        let count_denials = || {
+            let edges = service_edges(&server, "cart").into_iter();
+            edges
+                .filter(|edge| edge.key.protocol == EdgeProtocol::Tcp)
+                .map(|edge| edge.stats.denied)
+                .sum::<u64>()
+        };
+        let before = count_denials();
+        let mut stream = connect(address);
+        retry("the silent connection is denied", || (count_denials() > before).then_some(()));
+        thread::sleep(SILENCE);
+        try_send(&mut stream, POST)
+    });
+    assert!(status == 403 && body.contains("shop/web"), "{status} {body}");
+}

@@ -106,6 +106,13 @@ pub(super) async fn serve(worker: Rc<TcpWorker>, mut accepted: AcceptedConnectio
         let mut connection = match connection {
             Ok(connection) => connection,
             Err(cause) => {
+                // The HTTP listener can tell the client why its call fails.
+                if let Some(http_return) = http_return
+                    && Box::pin(mesh::starts_request(&client, tried.was_denied())).await
+                {
+                    mesh::return_client(http_return, client, slot);
+                    return record.finish(None);
+                }
                 record.set_outcome(outcome::record(&worker, &mut tried, Some(cause), is_health_check));
                 record.set_backend(tried.last(), tried.attempt_count());
                 record.finish(Some(cause));

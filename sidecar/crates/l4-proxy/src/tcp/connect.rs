@@ -82,6 +82,11 @@ impl TriedBackends {
     pub(super) fn attempt_count(&self) -> u32 {
         self.attempts
     }
+
+    /// Returns `true` if the mesh's access rules have rejected the latest failed attempt.
+    pub(super) fn was_denied(&self) -> bool {
+        self.last_error.as_ref().is_some_and(|cause| cause.code == Code::CallsDenied)
+    }
 }
 
 /// A slot on the picked backend, or what to do instead of connecting.
