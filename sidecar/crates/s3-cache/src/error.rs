@@ -27,7 +27,7 @@ pub enum StoreError {
     Interrupted(String),
     /// An operation on the cache directory failed.
     Disk(String),
-    DiskFull,
+    DiskFull(String),
     Corrupt,
     Missing,
     Closed,
@@ -94,9 +94,10 @@ impl From<&StoreError> for Problem {
                 format!("the cache directory is unusable ({reason})"),
                 "check the disk and the permissions, or recreate a pod that predates its cache",
             ),
-            StoreError::DiskFull => {
-                ("the disk is nearly full".to_owned(), "free some space, or use another directory")
-            }
+            StoreError::DiskFull(reason) => (
+                format!("the disk is nearly full ({reason})"),
+                "free some space, or set cache.local.directory to a directory on another volume",
+            ),
             StoreError::Corrupt => ("the stored object is corrupt".to_owned(), ""),
             StoreError::Missing => ("the stored object is missing".to_owned(), ""),
             StoreError::Closed => ("the cache was closed".to_owned(), ""),
@@ -116,7 +117,7 @@ impl Error for StoreError {}
 impl From<&io::Error> for StoreError {
     fn from(error: &io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull,
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull(error.to_string()),
             _ => Self::Disk(error.to_string()),
         }
     }

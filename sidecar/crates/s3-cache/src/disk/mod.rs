@@ -6,6 +6,7 @@
 
 mod eviction;
 mod fill;
+mod free_space;
 mod index;
 mod index_file;
 mod loading;

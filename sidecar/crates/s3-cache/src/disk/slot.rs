@@ -10,7 +10,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::index_file::{self, EntryLocation, IndexEntry};
+use super::{
+    free_space::DiskSpace,
+    index_file::{self, EntryLocation, IndexEntry},
+};
 
 const LOCK_FILE: &str = "lock";
 const ID_FILE: &str = "id";
@@ -75,11 +78,10 @@ impl LockedSlot {
         Ok(path)
     }
 
-    /// Returns the used and the available bytes of the file system.
-    pub(super) fn file_system_usage(&self) -> io::Result<(u64, u64)> {
+    pub(super) fn disk_space(&self) -> io::Result<DiskSpace> {
         let stats = rustix::fs::fstatvfs(&self.lock)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
-        Ok((bytes(stats.f_blocks.saturating_sub(stats.f_bfree)), bytes(stats.f_bavail)))
+        Ok(DiskSpace { size: bytes(stats.f_blocks), free: bytes(stats.f_bavail) })
     }
 }
 

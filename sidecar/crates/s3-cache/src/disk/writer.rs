@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 
 use super::{
     eviction::{EvictionPolicy, OwnedSegment},
+    free_space::FreeSpaceLimit,
     index_file::{self, EntryLocation},
     loading,
     object::{DiskObject, EXTENT_METADATA_BYTES, metadata_bytes},
@@ -40,10 +41,6 @@ const MAX_SEGMENT_METADATA_BYTES: u64 = 6 << 20;
 const SAVED_METADATA_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Memory that a queued chunk needs besides its bytes.
 const CHUNK_OVERHEAD_BYTES: u64 = 1024;
-
-/// Percentage of the file system to leave free. On a node's disk, the kubelet starts to evict pods at 15%.
-const NODE_DISK_RESERVE_PERCENT: u64 = 17;
-const DISK_RESERVE_PERCENT: u64 = 5;
 
 /// Dirty pages count against the memory limit and cannot be reclaimed, so they are flushed in batches of this
 /// size. The writer waits if more than `MAX_QUEUED_SYNCS` batches are queued.
@@ -78,6 +75,8 @@ pub(super) struct Writer {
     slot: Option<LockedSlot>,
     sealed: Vec<OwnedSegment>,
     policy: EvictionPolicy,
+    free_space: FreeSpaceLimit,
+    has_logged_lack_of_space: bool,
     /// The segment that is being appended to.
     active: Option<OwnedSegment>,
     /// The active segment's objects, by address.
@@ -129,6 +128,8 @@ impl Writer {
             slot: None,
             sealed: Vec::new(),
             policy: EvictionPolicy::default(),
+            free_space: FreeSpaceLimit::new(store.settings.load().is_injected_volume),
+            has_logged_lack_of_space: false,
             active: None,
             active_objects: HashMap::new(),
             is_index_outdated: false,
@@ -421,9 +422,19 @@ impl Writer {
     /// Evicts segments until `needed` more bytes fit. Returns `false` if reads in progress prevent that, and
     /// fails if the file system stays too full.
     fn make_room(&mut self, needed: u64) -> io::Result<bool> {
-        while self.is_file_system_full(needed)? {
-            if !self.evict_abandoned_segment() && !self.evict_segment(EvictionReason::Unused) {
-                return Err(io::ErrorKind::StorageFull.into());
+        while let Some(shortage) = self.lack_of_space(needed)? {
+            if self.evict_abandoned_segment() {
+                continue;
+            }
+            if !self.evict_segment(EvictionReason::Unused) {
+                return Err(shortage);
+            }
+            if !mem::replace(&mut self.has_logged_lack_of_space, true) {
+                tracing::warn!(
+                    store = %self.store.settings.load().directory.display(),
+                    "the cache evicts objects before it reaches its capacity: {}",
+                    StoreError::from(&shortage)
+                );
             }
         }
         while let Some(reason) = self.exceeded_limit(needed) {
@@ -434,13 +445,11 @@ impl Writer {
         Ok(true)
     }
 
-    fn is_file_system_full(&self, needed: u64) -> io::Result<bool> {
-        let (used, available) = self.slot()?.file_system_usage()?;
-        let is_node_disk = self.store.settings.load().is_injected_volume;
-        let percent = if is_node_disk { NODE_DISK_RESERVE_PERCENT } else { DISK_RESERVE_PERCENT };
-        let size = used.saturating_add(available);
-        // Some file systems, such as ramfs, report no size.
-        Ok(size > 0 && available < size / 100 * percent + needed)
+    /// Returns why the file system has no room for `needed` more bytes, if it has none.
+    fn lack_of_space(&mut self, needed: u64) -> io::Result<Option<io::Error>> {
+        let space = self.slot()?.disk_space()?;
+        let has_room = self.free_space.has_room(space, self.disk_bytes(), needed);
+        Ok((!has_room).then(|| io::Error::new(io::ErrorKind::StorageFull, self.free_space.describe(space))))
     }
 
     /// Returns why a segment must be evicted before `needed` more bytes are stored, if one must.

@@ -290,6 +290,8 @@ async fn random_operations_match_model() {
 }
 
 mod privileged {
+    use crds::names::volumes;
+
     use super::*;
 
     struct Mount(PathBuf);
@@ -337,5 +339,41 @@ mod privileged {
         drop(file);
         fs::remove_file(filler).unwrap();
         process.read_until_cached().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn crowded_node_disk_caches_until_kubelet_would_evict() {
+        if !testkit::reexec_in_netns() {
+            return;
+        }
+        // The mount hides the directory only in this test's namespace.
+        let mount =
+            Command::new("mount").args(["-t", "tmpfs", "-o", "size=100m", "tmpfs", "/var/cache"]).status();
+        assert!(mount.unwrap().success());
+        fs::write("/var/cache/filler", vec![0; 91 * MIB]).unwrap();
+        let mut process = DiskProcess::start("16Mi").await;
+        let sites = json!([{"name": "main", "backends": [{"addresses": [process.origin.address]}]}]);
+        let cache = json!({"local": {"directory": volumes::CACHE_PATH}, "timeout": "20s"});
+        process.sidecar = Sidecar::with_env(&[(volumes::CACHE_SHARES_VARIABLE, "s3=16777216")], |port| {
+            json!({"http": [{"name": "s3", "port": port, "cache": cache, "sites": sites}]}).to_string()
+        });
+        process.read_until_hit("/b/300000").await;
+
+        fs::write("/var/cache/more", vec![0; 5 * MIB]).unwrap();
+        wait_until("the cache to give its space back", || {
+            directory_size(volumes::CACHE_PATH.as_ref()) < 300_000
+        })
+        .await;
+        let is_reported = async {
+            let status = || testkit::get(process.sidecar.admin_address, "/status").unwrap().1;
+            while !status().contains("of 100 MiB are free, and the kubelet may evict pods below 5%") {
+                assert!(!process.read("/b/300000", None).await);
+            }
+            assert!(status().contains("free some space"));
+        };
+        with_step_timeout("the cause to be reported", is_reported).await;
+        assert!(process.sidecar.log().contains("evicts objects before it reaches its capacity"));
+        fs::remove_file("/var/cache/more").unwrap();
+        process.read_until_hit("/b/300000").await;
     }
 }
