@@ -39,6 +39,7 @@ jobs:
         persist-credentials: false
         # The upgrade tests build earlier commits.
         fetch-depth: 0
+    - uses: ./.github/actions/free-space
     - uses: ./.github/actions/setup
       with:
         cache: false

@@ -21,6 +21,7 @@ jobs:
     - uses: actions/checkout@v5
       with:
         persist-credentials: false
+    - uses: ./.github/actions/free-space
     - uses: ./.github/actions/setup
     - run: make lint
     - run: make test
@@ -33,6 +34,7 @@ jobs:
     - uses: actions/checkout@v5
       with:
         persist-credentials: false
+    - uses: ./.github/actions/free-space
     - uses: ./.github/actions/setup
     - uses: helm/kind-action@v1
       with:
