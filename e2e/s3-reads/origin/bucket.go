@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"crypto/rand"
 	"fmt"
+	"maps"
 	"strings"
 	"sync"
+	"time"
 )
 
 // BucketConfig describes a bucket. The zero value is an unversioned bucket on AWS, in the origin's region.
@@ -55,6 +57,26 @@ func (o *Origin) Delete(path string) error {
 		b.delete(key)
 	}
 	return err
+}
+
+// Purge deletes the object at /BUCKET/KEY with all its versions.
+func (o *Origin) Purge(path string) {
+	if b, key, err := o.resolve(path); err == nil {
+		b.mutex.Lock()
+		defer b.mutex.Unlock()
+		delete(b.current, key)
+		delete(b.versions, key)
+	}
+}
+
+// DeleteOlder deletes a bucket's objects that were written before a time.
+func (o *Origin) DeleteOlder(name string, before time.Time) {
+	if b, _, err := o.resolve(name); err == nil {
+		b.mutex.Lock()
+		defer b.mutex.Unlock()
+		// Modified has whole seconds.
+		maps.DeleteFunc(b.current, func(_ string, object *Object) bool { return object.Modified.Add(time.Second).Before(before) })
+	}
 }
 
 func (o *Origin) resolve(path string) (*bucket, string, error) {

@@ -1,0 +1,120 @@
+package compare
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"sidecar.io/s3-reads/scenario"
+)
+
+// maxRetries is that of the AWS SDK for Java. Go's SDK makes 2, and boto3 4.
+const maxRetries = 3
+
+// reading is a read in progress.
+type reading struct {
+	Outcome
+	trial   *trial
+	request *http.Request
+	fault   *injection
+	// firstState is the index of the object's state when the read began, and earlierExchanges the number of requests
+	// that the origin had answered by then.
+	firstState, earlierExchanges int
+}
+
+func (t *trial) read(read scenario.Read) {
+	ctx, cancel := context.WithTimeout(context.Background(), t.timeout)
+	defer cancel()
+	sidecar, address := t.Testbed.Entry(t.Case, read)
+	t.log("client: %v", read)
+	r := &reading{
+		Outcome:          Outcome{Read: read, Sidecar: sidecar},
+		trial:            t,
+		request:          t.newRequest(ctx, read, address),
+		firstState:       len(t.states()) - 1,
+		earlierExchanges: t.exchangeCount(),
+	}
+	r.fault = t.arm(read.Fault)
+	r.Verdict, r.Detail = r.perform()
+	r.fault.disarm()
+	t.log("  result: %s after %d bytes %s", r.Verdict, r.Bytes, r.Detail)
+	t.outcomes = append(t.outcomes, r.Outcome)
+}
+
+func (r *reading) perform() (Verdict, string) {
+	response, err := r.send()
+	if errors.Is(err, context.DeadlineExceeded) {
+		return Hang, "no headers"
+	} else if err != nil {
+		return NoResponse, err.Error()
+	}
+	defer response.Body.Close()
+	if r.Read.Caller != scenario.Allowed && response.StatusCode < http.StatusBadRequest {
+		return Leaked, response.Status
+	}
+	got := decodeResponse(response, r.Read.Shape.AppendMD5)
+	want, verdict, detail := r.match(got)
+	if !verdict.Passes() || response.StatusCode >= http.StatusMultipleChoices || r.Read.Shape.Head {
+		return verdict, detail
+	}
+	switch err := r.receive(response.Body, want.body, got.hasMD5); {
+	case err == nil:
+		return verdict, ""
+	case errors.Is(err, errHungUp):
+		return HungUp, ""
+	case errors.Is(err, errWrongBytes):
+		return WrongBytes, err.Error()
+	case errors.Is(err, errShortBody):
+		return ShortBody, fmt.Sprint("of ", want.body.Size())
+	case errors.Is(err, context.DeadlineExceeded):
+		return Hang, "in the body"
+	default:
+		r.Aborted = true
+		return r.judgeCut(), fmt.Sprintf("of %d: %v", want.body.Size(), err)
+	}
+}
+
+// send repeats the request as an SDK would. A connection may fail before the headers only if it could do so directly.
+func (r *reading) send() (*http.Response, error) {
+	for ; ; r.Retries++ {
+		response, err := r.trial.transport.RoundTrip(r.request)
+		if err != nil {
+			r.trial.log("  response: %v", err)
+		} else {
+			r.trial.log("  response: %d %q", response.StatusCode, response.Header.Values("Cache-Status"))
+		}
+		if r.Retries == maxRetries || err != nil && !r.fault.CutsDirectRead() || err == nil && !isRetried(response.StatusCode) {
+			return response, err
+		}
+		if err == nil {
+			response.Body.Close()
+		}
+		time.Sleep(50 * time.Millisecond << r.Retries)
+	}
+}
+
+func isRetried(status int) bool {
+	switch status {
+	case http.StatusInternalServerError, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+		return true
+	}
+	return false
+}
+
+// judgeCut decides whether a body was allowed to break off.
+func (r *reading) judgeCut() Verdict {
+	shape, t := r.Read.Shape, r.trial
+	switch {
+	case r.fault.CutsDirectRead():
+		return CutDirectlyToo
+	case r.Sidecar == nil:
+		return CutBody
+	case r.fault.EndsAccess() && shape.Extent == scenario.Open && shape.First > 0 && t.hasSent(shape.First, r.earlierExchanges):
+		return CutOpenRange
+	case t.Immutable && r.firstState > 0:
+		return CutImmutable
+	}
+	return CutBody
+}
