@@ -1,14 +1,17 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"iter"
 	"math/rand/v2"
 	"os"
+	"os/signal"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"sidecar.io/s3-reads/compare"
@@ -31,14 +34,16 @@ func runComparison(arguments []string) error {
 		return err
 	}
 	fmt.Println("seed", o.seed)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
 	runner, err := compare.Start(o.sidecar, o.timeout)
 	if err != nil {
 		return err
 	}
 	report := newReport(o)
-	runCases(runner, o, report)
+	runCases(ctx, runner, o, report)
 	report.print()
-	err = errors.Join(report.failure(), checkSidecars(runner.Testbed, report))
+	err = errors.Join(context.Cause(ctx), report.failure(), checkSidecars(runner.Testbed, report))
 	runner.Testbed.Stop()
 	if err != nil && !o.direct {
 		return fmt.Errorf("%w\nthe sidecars' logs are in %s", err, runner.Testbed.Directory)
@@ -58,7 +63,7 @@ func parseOptions(arguments []string) (options, error) {
 	flags.IntVar(&o.repeat, "repeat", 1, "run each case this many times, because the sidecar's timing varies")
 	flags.IntVar(&o.concurrency, "concurrency", 32, "number of cases that run at once")
 	flags.IntVar(&o.maxFailedReads, "max-failures", 1000, "stop after this many failed reads")
-	flags.DurationVar(&o.timeout, "timeout", 2*time.Minute, "time after which a read counts as hanging")
+	flags.DurationVar(&o.timeout, "timeout", time.Minute, "time without progress after which a read counts as hanging")
 	flags.BoolVar(&o.verbose, "verbose", false, "print the trace of every case")
 	flags.Parse(arguments)
 	if o.direct == (o.sidecar != "") {
@@ -70,12 +75,12 @@ func parseOptions(arguments []string) (options, error) {
 	return o, nil
 }
 
-func runCases(runner *compare.Runner, o options, report *report) {
+func runCases(ctx context.Context, runner *compare.Runner, o options, report *report) {
 	var running sync.WaitGroup
 	slots := make(chan struct{}, o.concurrency)
 	expiry, progress := time.Tick(time.Second), time.Tick(30*time.Second)
 	for c := range o.cases() {
-		if report.failedReads() >= o.maxFailedReads {
+		if ctx.Err() != nil || report.failedReads() >= o.maxFailedReads {
 			break
 		}
 		slots <- struct{}{}

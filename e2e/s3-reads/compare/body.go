@@ -31,6 +31,7 @@ func (r *reading) receive(body io.Reader, want content.Content, hasMD5 bool) err
 	}
 	for r.Bytes < want.Size() {
 		if r.Bytes == faultAt {
+			r.watchdog.Stop()
 			r.fault.strike()
 			faultAt = scenario.Never
 		}
@@ -41,6 +42,7 @@ func (r *reading) receive(body io.Reader, want content.Content, hasMD5 bool) err
 			time.Sleep(r.Read.Pause)
 			pauseAt = r.Bytes + want.Size()/4 + 1
 		}
+		r.watchdog.Reset(r.trial.timeout)
 		expected := want.At(r.Bytes)
 		n, err := body.Read(buffer[:min(int64(len(buffer)), int64(len(expected)), faultAt-r.Bytes, r.Read.HangUpAt-r.Bytes)])
 		if !bytes.Equal(buffer[:n], expected[:n]) {

@@ -13,25 +13,32 @@ import (
 // maxRetries is that of the AWS SDK for Java. Go's SDK makes 2, and boto3 4.
 const maxRetries = 3
 
+var errNoProgress = errors.New("no byte has arrived for too long")
+
 // reading is a read in progress.
 type reading struct {
 	Outcome
 	trial   *trial
 	request *http.Request
 	fault   *injection
+	// watchdog cancels the request unless it is reset in time.
+	watchdog *time.Timer
 	// firstState is the index of the object's state when the read began, and earlierExchanges the number of requests
 	// that the origin had answered by then.
 	firstState, earlierExchanges int
 }
 
 func (t *trial) read(read scenario.Read) {
-	ctx, cancel := context.WithTimeout(context.Background(), t.timeout)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(context.Background())
+	defer cancel(nil)
+	watchdog := time.AfterFunc(t.timeout, func() { cancel(errNoProgress) })
+	defer watchdog.Stop()
 	sidecar, address := t.Testbed.Entry(t.Case, read)
 	t.log("client: %v", read)
 	r := &reading{
 		Outcome:          Outcome{Read: read, Sidecar: sidecar},
 		trial:            t,
+		watchdog:         watchdog,
 		request:          t.newRequest(ctx, read, address),
 		firstState:       len(t.states()) - 1,
 		earlierExchanges: t.exchangeCount(),
@@ -45,7 +52,7 @@ func (t *trial) read(read scenario.Read) {
 
 func (r *reading) perform() (Verdict, string) {
 	response, err := r.send()
-	if errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, errNoProgress) {
 		return Hang, "no headers"
 	} else if err != nil {
 		return NoResponse, err.Error()
@@ -68,7 +75,7 @@ func (r *reading) perform() (Verdict, string) {
 		return WrongBytes, err.Error()
 	case errors.Is(err, errShortBody):
 		return ShortBody, fmt.Sprint("of ", want.body.Size())
-	case errors.Is(err, context.DeadlineExceeded):
+	case errors.Is(err, errNoProgress):
 		return Hang, "in the body"
 	default:
 		r.Aborted = true

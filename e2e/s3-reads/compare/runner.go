@@ -23,7 +23,7 @@ type Runner struct {
 	Testbed *testbed.Testbed
 
 	transport *http.Transport
-	// timeout ends a read that hangs.
+	// timeout ends a read that makes no progress.
 	timeout time.Duration
 	trials  atomic.Int64
 	// running holds the trials by the path of their object.

@@ -60,7 +60,8 @@ func (t *Testbed) launch(s *Sidecar, binary string, config fields) error {
 	command := exec.Command(binary, "run", "--require-config", "--config", t.path(s.Name+".yaml"), "--admin-address", s.admin)
 	command.Env = append(os.Environ(), "AWS_EC2_METADATA_DISABLED=true")
 	command.Stdout, command.Stderr = log, log
-	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	// In its own process group, the sidecar outlives Ctrl-C until the running cases have ended.
+	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := command.Start(); err != nil {
 		return err
 	}
