@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,8 +15,11 @@ import (
 	"sidecar.io/s3-reads/testbed"
 )
 
-// maxTraces limits the groups of failures whose example is printed with its trace.
-const maxTraces = 12
+const (
+	// maxTraces limits the groups of failures whose example is printed with its trace.
+	maxTraces      = 12
+	maxListedCases = 20
+)
 
 // report collects the results of concurrent cases.
 type report struct {
@@ -35,7 +39,8 @@ type traffic struct{ reads, bytes, aborted int64 }
 
 // failureGroup holds the failed reads that have the same verdict and cause.
 type failureGroup struct {
-	count                             int
+	// cases has the number of the case of each read.
+	cases                             []int
 	layouts, shapes, faults, dialects tally
 	// example is the case with the shortest trace.
 	example compare.Result
@@ -83,12 +88,12 @@ func (r *report) addFailure(result compare.Result, outcome compare.Outcome) {
 		group = &failureGroup{layouts: tally{}, shapes: tally{}, faults: tally{}, dialects: tally{}}
 		r.groups[title] = group
 	}
-	group.count++
+	group.cases = append(group.cases, result.Case.Number)
 	group.layouts[fmt.Sprintf("%s/%s", result.Case.Layout, result.Case.Signing)]++
 	group.shapes[outcome.Read.Shape.Class()]++
 	group.faults[string(outcome.Read.Fault.Kind)]++
 	group.dialects[string(result.Case.Source.Dialect)]++
-	if group.count == 1 || len(result.Trace) < len(group.example.Trace) {
+	if len(group.cases) == 1 || len(result.Trace) < len(group.example.Trace) {
 		group.example, group.detail = result, fmt.Sprintf("%v: %s", outcome.Read, outcome.Detail)
 	}
 }
@@ -110,9 +115,13 @@ func (r *report) failedReads() int {
 	return r.failed
 }
 
+// failure must not run before all cases have ended.
 func (r *report) failure() error {
-	if failed := r.failedReads(); failed > 0 {
-		return fmt.Errorf("%d reads differ from direct ones", failed)
+	if r.failed > 0 {
+		return fmt.Errorf("%d reads differ from direct ones", r.failed)
+	}
+	if r.reads == 0 {
+		return errors.New("no case was selected")
 	}
 	return nil
 }
@@ -127,7 +136,7 @@ func (r *report) printProgress() {
 // print must not run before all cases have ended.
 func (r *report) print() {
 	titles := slices.SortedFunc(maps.Keys(r.groups), func(a, b string) int {
-		return cmp.Or(r.groups[b].count-r.groups[a].count, cmp.Compare(a, b))
+		return cmp.Or(len(r.groups[b].cases)-len(r.groups[a].cases), cmp.Compare(a, b))
 	})
 	target := "--direct"
 	if !r.options.direct {
@@ -135,8 +144,9 @@ func (r *report) print() {
 	}
 	for i, title := range titles {
 		group := r.groups[title]
-		fmt.Printf("\nFAILED %d: %s\n  layouts:  %v\n  shapes:   %v\n  faults:   %v\n  dialects: %v\n  example:  %v: %s\n",
-			group.count, title, group.layouts, group.shapes, group.faults, group.dialects, group.example.Case, group.detail)
+		fmt.Printf("\nFAILED %d: %s\n  cases:    %v\n  layouts:  %v\n  shapes:   %v\n  faults:   %v\n  dialects: %v\n  example:  %v: %s\n",
+			len(group.cases), title, group.cases[:min(len(group.cases), maxListedCases)],
+			group.layouts, group.shapes, group.faults, group.dialects, group.example.Case, group.detail)
 		fmt.Printf("  repeat:   e2e/s3-reads/run compare %s --seed %d --only %d --repeat 10\n", target, r.options.seed, group.example.Case.Number)
 		if i < maxTraces {
 			printTrace(group.example)

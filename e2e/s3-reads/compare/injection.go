@@ -3,6 +3,7 @@ package compare
 import (
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"sidecar.io/s3-reads/origin"
@@ -27,7 +28,12 @@ func (t *trial) arm(fault scenario.Fault) *injection {
 	case scenario.BeforeRequest:
 		i.strike()
 	case scenario.OriginAnswers:
-		t.setOnAnswer(i.strike)
+		var answers atomic.Int64
+		t.setOnAnswer(func() {
+			if answers.Add(1) > fault.At {
+				i.strike()
+			}
+		})
 	}
 	return i
 }

@@ -35,7 +35,9 @@ var Signings = []Signing{ClientSigns, SidecarSigns, FillKey}
 
 // Case is a sequence of reads of an object that no other case uses. Earlier reads fill the cache for later ones.
 type Case struct {
-	Number  int
+	Number int
+	// Plot names the way in which the reads were chosen.
+	Plot    string
 	Layout  Layout
 	Signing Signing
 	Source  Source
@@ -104,7 +106,7 @@ const (
 )
 
 func (c Case) String() string {
-	return words(fmt.Sprintf("%s/%s %s size=%d", c.Layout, c.Signing, c.Source.Bucket(), c.Object.Size),
+	return words(fmt.Sprintf("%s %s/%s %s size=%d", c.Plot, c.Layout, c.Signing, c.Source.Bucket(), c.Object.Size),
 		when(c.Object.PartSize > 0, fmt.Sprint("part-size=", c.Object.PartSize)),
 		c.Object.ContentType, when(c.Object.Gzip, "stored-gzip"), when(c.Immutable, "immutable"))
 }

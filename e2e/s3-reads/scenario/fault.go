@@ -38,7 +38,7 @@ type Moment string
 
 const (
 	BeforeRequest Moment = "before-request"
-	// OriginAnswers is just after the origin has first accepted a request. It precedes any further request by the sidecar,
+	// OriginAnswers is just after the origin has accepted Fault.At + 1 requests. It precedes the sidecar's next request,
 	// however much the sockets buffer.
 	OriginAnswers Moment = "origin-answers"
 	// ClientReads is when the client has the headers and Fault.At bytes of the body.
@@ -49,7 +49,7 @@ const (
 type Fault struct {
 	Kind   FaultKind
 	Moment Moment
-	// At is a position in the body. For Reset and Close, it is a position in the object.
+	// At depends on the moment. For Reset and Close, it is a position in the object.
 	At int64
 	// Either Count or For limits SlowDown and InternalError.
 	Count int

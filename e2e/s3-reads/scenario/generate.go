@@ -203,8 +203,10 @@ func (g *generator) fault(span span) Fault {
 	case UnreadClose:
 		fault.Moment = ClientReads
 	}
-	if fault.Moment == ClientReads && g.percent(50) {
+	if fault.Moment == ClientReads && g.percent(60) {
 		fault.At = g.position(span.length)
+	} else if fault.Moment == OriginAnswers && span.length > 8*mib {
+		fault.At = g.between(0, 2)
 	}
 	return fault
 }

@@ -10,7 +10,7 @@ const storeDelay = 100 * time.Millisecond
 
 // mixture adds reads that are independent of each other.
 func (g *generator) mixture() {
-	g.Object = g.object(g.size())
+	g.Plot, g.Object = "mixture", g.object(g.size())
 	g.Source.Slow = g.percent(10) || g.isLarge() && g.percent(50)
 	for range g.between(2, 5) {
 		g.Reads = append(g.Reads, g.step())
@@ -21,7 +21,7 @@ func (g *generator) mixture() {
 func (g *generator) patchwork() {
 	islands := g.between(1, 3)
 	stride := g.between(mib+mib/4, 2*mib+mib/4)
-	g.Object = g.object(islands*stride + g.between(1, mib))
+	g.Plot, g.Object = "patchwork", g.object(islands*stride+g.between(1, mib))
 	g.Source.Slow = g.percent(20)
 	for i := range islands {
 		first := i*stride + pick(g.random, 0, g.position(mib/4))
@@ -34,7 +34,7 @@ func (g *generator) patchwork() {
 
 // download reads a large object, which is either cold or fully cached.
 func (g *generator) download() {
-	g.Object = g.object(g.largeSize())
+	g.Plot, g.Object = "download", g.object(g.largeSize())
 	g.Source.Slow = g.percent(60)
 	if g.percent(40) {
 		g.Reads = append(g.Reads, plainRead(Shape{Extent: Whole}))

@@ -25,7 +25,7 @@ const (
 var sidecarKey = sigv4.Credentials{ID: "sidecar", Secret: "the-sidecar's-secret"}
 
 // slowPace makes a client wait for the origin, which is when a cache reads ahead.
-var slowPace = origin.Pace{Prefix: "/" + scenario.SlowPrefix, Latency: origin.Duration(10 * time.Millisecond), Rate: 40 << 20}
+var slowPace = origin.Pace{Prefix: "/" + scenario.SlowPrefix, Latency: origin.Duration(10 * time.Millisecond), Rate: 16 << 20}
 
 // Testbed is the origin and the sidecars.
 type Testbed struct {
