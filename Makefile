@@ -186,6 +186,11 @@ test-failures: build ## Run the whole failure matrix with a random seed, includi
 test-http-caching: build ## Run the RFC 9111 suite of cache-tests.fyi under a public prefix (not in `test-all`; needs Node.js and npm)
 	e2e/http-caching/run $(DEBUG)/sidecar
 
+.PHONY: test-s3-sdks
+test-s3-sdks: build ## Read through the cache with the AWS SDKs for Java, Go and Python, smart_open and Iceberg, from an imitation of AWS and from SeaweedFS (not in `test-all`)
+	CGO_ENABLED=0 GOWORK=off go -C e2e/s3-reads/sdks/go vet -trimpath .
+	e2e/s3-reads/sdks/run $(DEBUG)/sidecar
+
 .PHONY: test-brokers
 test-brokers: build ## Run Kafka, MongoDB and RabbitMQ clients through the sidecar against real servers (not in `test-all`; downloads 700 MB once)
 	hack/install-packages rabbitmq-server:/usr/lib/rabbitmq/bin/rabbitmq-server iproute2:ip util-linux:unshare
