@@ -97,7 +97,7 @@ func (t *trial) observe(exchange *origin.Exchange) {
 	t.trace = append(t.trace, event{time.Since(t.started), "  origin: %v", []any{progress{exchange}}})
 	onAnswer := t.onAnswer
 	t.mutex.Unlock()
-	if onAnswer != nil && exchange.Answer.Code == "" {
+	if onAnswer != nil && exchange.Answer.Error.Code == "" {
 		onAnswer()
 	}
 }

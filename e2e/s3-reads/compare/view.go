@@ -19,9 +19,9 @@ import (
 // view is a response as an SDK presents it to its caller.
 type view struct {
 	status int
-	// code is the S3 error code. It is empty for HEAD, which has no body.
-	code   string
-	header http.Header
+	// code and objectSize come from an S3 error. They are empty for HEAD, which has no body.
+	code, objectSize string
+	header           http.Header
 	// hasMD5 says that the body is followed by a checksum, which the SDK verifies and removes.
 	hasMD5 bool
 
@@ -38,10 +38,10 @@ var ignoredHeaders = []string{"Age", "Cache-Status", "Connection", "Date", "Serv
 func decodeResponse(response *http.Response, asksForMD5 bool) view {
 	v := newView(response.StatusCode, response.Header, asksForMD5)
 	if response.StatusCode >= http.StatusBadRequest {
-		var document struct{ Code string }
+		var document origin.Error
 		// A body that is not an S3 error leaves the code empty.
 		if text, err := io.ReadAll(response.Body); err == nil && xml.Unmarshal(text, &document) == nil {
-			v.code = document.Code
+			v.code, v.objectSize = document.Code, document.ActualObjectSize
 		}
 	}
 	return v
@@ -49,7 +49,8 @@ func decodeResponse(response *http.Response, asksForMD5 bool) view {
 
 func decodeAnswer(answer *origin.Answer, shape scenario.Shape) view {
 	v := newView(answer.Status, answer.Header, shape.AppendMD5)
-	v.code, v.body, v.checksumIsOptional = answer.Code, answer.Body, shape.Range != ""
+	v.code, v.objectSize = answer.Error.Code, answer.Error.ActualObjectSize
+	v.body, v.checksumIsOptional = answer.Body, shape.Range != ""
 	return v
 }
 
@@ -78,6 +79,9 @@ func newView(status int, header http.Header, asksForMD5 bool) view {
 func (v view) differsFrom(want view, isHead bool) (Verdict, string) {
 	if v.status != want.status || !isHead && v.code != want.code {
 		return WrongStatus, fmt.Sprintf("%s instead of %s", v.summary(), want.summary())
+	}
+	if !isHead && want.objectSize != "" && v.objectSize != want.objectSize {
+		return WrongStatus, fmt.Sprintf("ActualObjectSize: %q instead of %q", v.objectSize, want.objectSize)
 	}
 	for _, name := range v.meaningfulHeaders(want) {
 		if got, wanted := strings.Join(v.header[name], ", "), strings.Join(want.header[name], ", "); got != wanted {

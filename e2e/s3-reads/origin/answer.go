@@ -17,8 +17,17 @@ type Answer struct {
 	Body content.Content
 	// Offset is the position of the body in the object.
 	Offset int64
-	// Code is the S3 error code of a failure.
-	Code string
+	// Error is zero unless the request failed.
+	Error Error
+}
+
+// Error is the body of a failure.
+type Error struct {
+	Code, Message string
+	// Region is where botocore repeats a request that was signed for another.
+	Region string `xml:",omitempty"`
+	// ActualObjectSize accompanies InvalidRange. Without it, smart_open takes the object to be empty.
+	ActualObjectSize string `xml:",omitempty"`
 }
 
 func newAnswer(status int) *Answer {
@@ -30,11 +39,12 @@ func failure(status int, code string) *Answer {
 }
 
 func explainedFailure(status int, code, message string) *Answer {
-	answer := document(status, struct {
-		XMLName       xml.Name `xml:"Error"`
-		Code, Message string
-	}{Code: code, Message: message})
-	answer.Code = code
+	return Error{Code: code, Message: message}.answer(status)
+}
+
+func (e Error) answer(status int) *Answer {
+	answer := document(status, e)
+	answer.Error = e
 	return answer
 }
 

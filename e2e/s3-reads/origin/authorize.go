@@ -74,7 +74,8 @@ func (o *Origin) checkRegion(c *call) *Answer {
 	case o.config.Region:
 		return failure(http.StatusMovedPermanently, "PermanentRedirect").with("X-Amz-Bucket-Region", region)
 	}
-	return failure(http.StatusBadRequest, "AuthorizationHeaderMalformed").with("X-Amz-Bucket-Region", region)
+	rejection := Error{Code: "AuthorizationHeaderMalformed", Message: "The signature is for another region", Region: region}
+	return rejection.answer(http.StatusBadRequest).with("X-Amz-Bucket-Region", region)
 }
 
 // unsignedAmzHeader returns an x-amz-* header that the signature should cover, but does not.

@@ -33,7 +33,7 @@ func (e *Exchange) String() string {
 			words = append(words, strings.ToLower(name)+"="+value)
 		}
 	}
-	return strings.TrimSpace(fmt.Sprintf("%s: %d %s", strings.Join(words, " "), e.Answer.Status, e.Answer.Code))
+	return strings.TrimSpace(fmt.Sprintf("%s: %d %s", strings.Join(words, " "), e.Answer.Status, e.Answer.Error.Code))
 }
 
 // Counters describes the traffic of a bucket.

@@ -143,7 +143,8 @@ func selectBytes(object *Object, r *http.Request) (span content.Slice, isPartial
 		last = size - 1
 	}
 	if first >= size {
-		return whole, false, failure(http.StatusRequestedRangeNotSatisfiable, "InvalidRange")
+		invalid := Error{Code: "InvalidRange", Message: "The range is not in the object", ActualObjectSize: fmt.Sprint(size)}
+		return whole, false, invalid.answer(http.StatusRequestedRangeNotSatisfiable)
 	}
 	return content.Slice{Of: object.Content, Offset: first, Length: last - first + 1}, true, nil
 }
