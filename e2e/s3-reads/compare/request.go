@@ -24,7 +24,7 @@ func (t *trial) newRequest(ctx context.Context, read scenario.Read, address stri
 	if s.Head {
 		r.Method = http.MethodHead
 	}
-	unsigned := http.Header{"Accept-Encoding": {"identity"}}
+	unsigned := http.Header{}
 	add := func(isSigned bool, name, value string) {
 		if isSigned {
 			r.Header.Set(name, value)
@@ -45,7 +45,9 @@ func (t *trial) newRequest(ctx context.Context, read scenario.Read, address stri
 		add(true, "X-Amz-Checksum-Mode", "ENABLED")
 	}
 	if s.AcceptsGzip {
-		add(false, "Accept-Encoding", "gzip")
+		add(s.LikeGo, "Accept-Encoding", "gzip")
+	} else {
+		add(s.LikeGo, "Accept-Encoding", "identity")
 	}
 	switch key := t.credentials(read.Caller); {
 	case read.Caller == scenario.Anonymous:
@@ -70,6 +72,9 @@ func (t *trial) query(s scenario.Shape) url.Values {
 	}
 	if s.OverridesType {
 		query.Set("response-content-type", "application/x-override")
+	}
+	if s.LikeGo && !s.Head {
+		query.Set("x-id", "GetObject")
 	}
 	return query
 }

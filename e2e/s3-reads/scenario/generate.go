@@ -131,6 +131,7 @@ func (g *generator) withOptions(s Shape) Shape {
 	s.ChecksumMode = !s.Presigned && g.percent(25)
 	s.AcceptsGzip = g.percent(10) || (g.Object.Gzip || g.Object.ContentType != "") && g.percent(40)
 	s.OverridesType = g.percent(2)
+	s.LikeGo = !s.Presigned && !s.AppendMD5 && g.percent(15)
 	s.ByVersion = g.Source.Versioned && g.percent(40)
 	s.OldVersion = s.ByVersion && g.percent(50)
 	if g.percent(22) {

@@ -36,6 +36,8 @@ type Shape struct {
 	AppendMD5, ChecksumMode, AcceptsGzip  bool
 	// OverridesType adds response-content-type to the query.
 	OverridesType bool
+	// LikeGo adds x-id to the query and signs Accept-Encoding, as the SDK for Go does.
+	LikeGo bool
 }
 
 // Class returns a coarse description, by which failures are grouped.
@@ -55,5 +57,5 @@ func (s Shape) String() string {
 		s.Condition, when(s.OldCondition, "(first version)"), when(s.Unquoted, "(unquoted)"), when(s.SignsCondition, "(signed)"),
 		when(s.ByVersion, "versionId"), when(s.OldVersion, "(first version)"), when(s.Presigned, "presigned"),
 		when(s.AppendMD5, "append-md5"), when(s.ChecksumMode, "checksum-mode"), when(s.AcceptsGzip, "accept-gzip"),
-		when(s.OverridesType, "response-content-type"))
+		when(s.OverridesType, "response-content-type"), when(s.LikeGo, "x-id"))
 }
