@@ -75,7 +75,7 @@ func newView(status int, header http.Header, asksForMD5 bool) view {
 	return v
 }
 
-// differsFrom returns the first difference from the expected response, or Same.
+// differsFrom returns how the response differs from the expected one, or Same.
 func (v view) differsFrom(want view, isHead bool) (Verdict, string) {
 	if v.status != want.status || !isHead && v.code != want.code {
 		return WrongStatus, fmt.Sprintf("%s instead of %s", v.summary(), want.summary())
@@ -83,10 +83,14 @@ func (v view) differsFrom(want view, isHead bool) (Verdict, string) {
 	if !isHead && want.objectSize != "" && v.objectSize != want.objectSize {
 		return WrongStatus, fmt.Sprintf("ActualObjectSize: %q instead of %q", v.objectSize, want.objectSize)
 	}
+	var names, values []string
 	for _, name := range v.meaningfulHeaders(want) {
 		if got, wanted := strings.Join(v.header[name], ", "), strings.Join(want.header[name], ", "); got != wanted {
-			return WrongHeader, fmt.Sprintf("%s: %q instead of %q", name, got, wanted)
+			names, values = append(names, name), append(values, fmt.Sprintf("%q instead of %q", got, wanted))
 		}
+	}
+	if names != nil {
+		return WrongHeader, strings.Join(names, ", ") + ": " + strings.Join(values, ", ")
 	}
 	return Same, ""
 }
@@ -106,7 +110,7 @@ func (v view) meaningfulHeaders(want view) []string {
 		}
 	}
 	slices.Sort(names)
-	return names
+	return slices.Compact(names)
 }
 
 func (v view) summary() string { return strings.TrimSpace(fmt.Sprint(v.status, " ", v.code)) }
