@@ -79,7 +79,7 @@ func (r *reading) perform() (Verdict, string) {
 		return Hang, "in the body"
 	default:
 		r.Aborted = true
-		return r.judgeCut(), fmt.Sprintf("of %d: %v", want.body.Size(), err)
+		return r.judgeCut(want), fmt.Sprintf("of %d: %v", want.body.Size(), err)
 	}
 }
 
@@ -111,17 +111,28 @@ func isRetried(status int) bool {
 }
 
 // judgeCut decides whether a body was allowed to break off.
-func (r *reading) judgeCut() Verdict {
-	shape, t := r.Read.Shape, r.trial
+func (r *reading) judgeCut(want view) Verdict {
 	switch {
 	case r.fault.CutsDirectRead():
 		return CutDirectlyToo
 	case r.Sidecar == nil:
 		return CutBody
-	case r.fault.EndsAccess() && shape.Extent == scenario.Open && shape.First > 0 && t.hasSent(shape.First, r.earlierExchanges):
+	case r.fault.EndsAccess() && r.mayDeferGap(want):
 		return CutOpenRange
-	case t.Immutable && r.firstState > 0:
+	case r.trial.Immutable && r.firstState > 0:
 		return CutImmutable
 	}
 	return CutBody
+}
+
+// mayDeferGap reports whether the read may start with cached bytes, and has the shape of a client that seeks and then
+// hangs up: a range without an end, or S3A's range up to the last byte with If-Match.
+func (r *reading) mayDeferGap(want view) bool {
+	var first, last, size int64
+	if _, err := fmt.Sscanf(want.header.Get("Content-Range"), "bytes %d-%d/%d", &first, &last, &size); err != nil {
+		return false
+	}
+	shape := r.Read.Shape
+	seeks := shape.Extent == scenario.Open || shape.Extent == scenario.Closed && last == size-1 && shape.Condition == "If-Match"
+	return seeks && r.trial.hasSent(first, r.earlierExchanges)
 }

@@ -158,7 +158,7 @@ func (g *generator) selectBytes(s *Shape) span {
 		length := pick(g.random, g.position(size-first)+1, g.position(size-first)+1, max(1, size-first), size+1)
 		s.Range, selected = fmt.Sprintf("bytes=%d-%d", first, first+length-1), span{first, min(length, size-first)}
 	case Open:
-		s.Range, s.First, selected = fmt.Sprintf("bytes=%d-", first), first, span{first, size - first}
+		s.Range, selected = fmt.Sprintf("bytes=%d-", first), span{first, size - first}
 	case Suffix:
 		length := pick(g.random, 8, size-first, size+1)
 		s.Range, selected = fmt.Sprintf("bytes=-%d", length), span{max(0, size-length), min(length, size)}
@@ -177,7 +177,10 @@ func (g *generator) selectBytes(s *Shape) span {
 }
 
 func (g *generator) fault(span span) Fault {
-	kinds := []FaultKind{SlowDown, SlowDown, InternalError, Overwrite, Overwrite, Delete, IdleClose, SecondReader, SecondReader, Reset, Close, UnreadClose}
+	kinds := []FaultKind{
+		SlowDown, SlowDown, InternalError, Overwrite, Overwrite, Delete,
+		IdleClose, SecondReader, SecondReader, Reset, Close, UnreadClose,
+	}
 	if g.Signing != SidecarSigns {
 		kinds = append(kinds, TokenExpires, TokenExpires, SignatureAges)
 	}

@@ -53,7 +53,7 @@ func (g *generator) longRead() Read {
 	case Closed:
 		shape.Range = fmt.Sprintf("bytes=%d-%d", first, size-g.between(1, 2))
 	case Open:
-		shape.Range, shape.First = fmt.Sprintf("bytes=%d-", first), first
+		shape.Range = fmt.Sprintf("bytes=%d-", first)
 	}
 	read := plainRead(g.withOptions(shape))
 	read.Delay, read.Entry, read.Fault = storeDelay, g.IntN(2), g.fault(span{first, size - first})

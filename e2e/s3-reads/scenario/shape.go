@@ -20,9 +20,8 @@ const (
 type Shape struct {
 	Head   bool
 	Extent Extent
-	// Range is the value of the header, and First its first byte if the extent is Open.
+	// Range is the value of the header.
 	Range      string
-	First      int64
 	PartNumber int
 	// Condition is the name of a conditional header.
 	Condition string
