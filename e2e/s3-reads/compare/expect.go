@@ -76,7 +76,20 @@ func (r *reading) answers(states []*origin.Object) []view {
 	}
 	var views []view
 	for _, object := range states {
-		views = append(views, decodeAnswer(r.trial.Source.Dialect.Read(object, r.request), r.Read.Shape))
+		for _, request := range r.equivalentRequests() {
+			views = append(views, decodeAnswer(r.trial.Source.Dialect.Read(object, request), r.Read.Shape))
+		}
 	}
 	return views
+}
+
+// equivalentRequests returns the requests whose answer will do. A client that accepts gzip also accepts the object as it
+// is stored, so a cache need not repeat R2's compression.
+func (r *reading) equivalentRequests() []*http.Request {
+	if r.Sidecar == nil || r.trial.Source.Dialect != origin.R2 || !r.Read.Shape.AcceptsGzip {
+		return []*http.Request{r.request}
+	}
+	identity := r.request.Clone(r.request.Context())
+	identity.Header.Set("Accept-Encoding", "identity")
+	return []*http.Request{r.request, identity}
 }
