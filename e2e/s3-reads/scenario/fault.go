@@ -66,6 +66,10 @@ func (f Fault) CutsDirectRead() bool {
 
 // EndsAccess reports whether the same request can no longer get the same bytes after the fault.
 func (f Fault) EndsAccess() bool {
+	if f.Kind == SecondReader {
+		// The two clients share a session.
+		return f.Second.Caller == Expired
+	}
 	return f.Kind == TokenExpires || f.Kind == SignatureAges || f.Kind == Overwrite || f.Kind == Delete
 }
 
