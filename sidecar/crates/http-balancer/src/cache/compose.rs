@@ -17,6 +17,7 @@ use super::{
     control::is_one_of,
     key::{CHECKSUM_MODE, overrides_header, wants_checksums},
 };
+use crate::upstream::{AMZ_CONTENT_RANGE, AMZ_TRANSFER_ENCODING};
 
 /// `Cache-Status` (RFC 9211) of a response served from the store after revalidation.
 pub(super) const STATUS_REVALIDATED: &str = "sidecar; fwd=stale; fwd-status=304";
@@ -54,13 +55,15 @@ const UNCACHEABLE_HEADERS: [&str; 16] = [
 ];
 
 /// Headers that describe the body, and so are not taken from a 304.
-const BODY_HEADERS: [&str; 6] = [
+const BODY_HEADERS: [&str; 8] = [
     "content-length",
     "content-encoding",
     "content-md5",
     "content-range",
     "content-type",
     "transfer-encoding",
+    AMZ_CONTENT_RANGE,
+    AMZ_TRANSFER_ENCODING,
 ];
 
 /// The inputs for building the head of a response served from the cache.

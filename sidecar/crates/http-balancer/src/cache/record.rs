@@ -44,6 +44,13 @@ impl ObjectRecord {
         })
     }
 
+    /// Returns `true` if [`Self::from_stored`] accepts the object.
+    pub(super) fn is_valid(object: &CachedObject) -> bool {
+        let stored = object.version();
+        VersionMetadata::decode_head(&stored.response_headers, stored.size, &mut ResponseHead::default())
+            .is_some()
+    }
+
     /// Returns `None` if the headers are too large. `same` is an earlier record of this version, whose stored
     /// bytes are kept.
     pub(super) fn from_response(

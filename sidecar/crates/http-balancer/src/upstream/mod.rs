@@ -43,7 +43,9 @@ pub(super) use self::{
     exchange::{RemoteCache, UpstreamExchange},
     forward::{ForwardError, ResumeContext, UpstreamRequest, forward},
     pinned::{PinnedConnection, PinnedHttp2},
-    resume::{ResumePlan, body_range, can_use_if_match},
+    resume::{
+        AMZ_CONTENT_RANGE, AMZ_TRANSFER_ENCODING, ResumePlan, body_range, can_use_if_match, has_amz_encoding,
+    },
     slow_response::SlowResponseAction,
 };
 use self::{

@@ -12,6 +12,12 @@ use sidecar_http_types::message::{Framing, Method, RequestEdits, RequestHead, Re
 use super::{Upstream, UpstreamRequest};
 use crate::sign::FillKey;
 
+/// With these headers, Amazon S3 marks a body that has more than the object's bytes, or that is a range despite its
+/// status of 200. It sends them to clients that ask for an appended checksum, as the AWS SDK for Java does.
+pub(crate) const AMZ_TRANSFER_ENCODING: &str = "x-amz-transfer-encoding";
+pub(crate) const AMZ_CONTENT_RANGE: &str = "x-amz-content-range";
+const BODY_FORMAT_HEADERS: [&str; 3] = [AMZ_TRANSFER_ENCODING, AMZ_CONTENT_RANGE, "content-range"];
+
 /// Describes how to request and validate parts of a response. All ranges are within the object.
 #[derive(Debug, Clone)]
 pub(crate) struct ResumePlan {
@@ -27,6 +33,9 @@ pub(crate) struct ResumePlan {
     pub(crate) is_range_signed: bool,
     /// Replaces a signature that covers the range.
     fill_key: Option<Arc<FillKey>>,
+    /// Set if the body is not known to be a range of the object. Only a response to the same request, with the same
+    /// [`BODY_FORMAT_HEADERS`], can continue it. Offsets are then within the body.
+    opaque_format: Option<Vec<u8>>,
 }
 
 /// The header edits that turn the client's request into one for a part.
@@ -54,21 +63,25 @@ impl ResumePlan {
             has_if_match: request.fields.get("if-match").is_some(),
             is_range_signed: request.signature().covers(b"range") || has_part_number(request),
             fill_key: None,
+            opaque_format: None,
         })
     }
 
     /// Returns `None` if the response cannot be resumed.
     pub(crate) fn for_response(request: &RequestHead, response: &ResponseHead) -> Option<Self> {
-        let (range, object_size) = match (response.status, response.framing) {
-            (200, Framing::Length(length)) => (0..length, length),
-            _ => body_range(response)?,
-        };
-        Self::new(request, response.fields.strong_etag()?, range, object_size)
+        let etag = response.fields.strong_etag()?;
+        if let Some((range, object_size)) = body_range(response) {
+            return Self::new(request, etag, range, object_size);
+        }
+        let (200, Framing::Length(length)) = (response.status, response.framing) else { return None };
+        let resume = Self::new(request, etag, 0..length, length)?;
+        Some(Self { is_range_signed: true, opaque_format: Some(body_format(response)), ..resume })
     }
 
     /// Allows changing a signed range if the sidecar replaces the signature, whichever backend it picks.
     pub(crate) fn with_signers(mut self, upstream: &Upstream, request: &UpstreamRequest<'_>) -> Self {
         if let Some(signers) = request.signers
+            && self.opaque_format.is_none()
             && request.request.signature().is_in_authorization()
             && !request.request.signature().is_presigned_url()
             && !has_part_number(request.request)
@@ -142,7 +155,13 @@ impl ResumePlan {
     }
 
     fn match_range(&self, response: &ResponseHead, expected: &Range<u64>) -> Option<Range<u64>> {
-        let (range, size) = body_range(response)?;
+        let (range, size) = match (&self.opaque_format, response.status, response.framing) {
+            (None, ..) => body_range(response)?,
+            (Some(format), 200, Framing::Length(length)) if *format == body_format(response) => {
+                (0..length, length)
+            }
+            _ => return None,
+        };
         (range == *expected && size == self.object_size && response.fields.get("etag") == Some(&self.etag))
             .then_some(range)
     }
@@ -165,10 +184,22 @@ fn has_part_number(request: &RequestHead) -> bool {
     memchr::memmem::find(request.path(), b"partNumber=").is_some()
 }
 
-/// Returns the byte range that a 200 or 206 response covers, and the object size. Returns `None` if the range
-/// does not match the body length exactly.
+fn body_format(response: &ResponseHead) -> Vec<u8> {
+    BODY_FORMAT_HEADERS.map(|name| response.fields.get(name).unwrap_or_default()).join(&b'\n')
+}
+
+/// Returns `true` if Amazon S3 has marked the body as something other than what its status says.
+pub(crate) fn has_amz_encoding(response: &ResponseHead) -> bool {
+    response.fields.get(AMZ_TRANSFER_ENCODING).is_some() || response.fields.get(AMZ_CONTENT_RANGE).is_some()
+}
+
+/// Returns the byte range that a 200 or 206 response covers, and the object size. Returns `None` unless the body
+/// consists of exactly those bytes.
 pub(crate) fn body_range(response: &ResponseHead) -> Option<(Range<u64>, u64)> {
     let Framing::Length(length) = response.framing else { return None };
+    if has_amz_encoding(response) {
+        return None;
+    }
     let range = response.fields.get("content-range");
     let (range, size) = match (response.status, range) {
         (200, None) => (0..length, length),
@@ -305,6 +336,24 @@ mod tests {
             let (_, response) =
                 parse_heads("GET / HTTP/1.1\r\nHost: a\r\n\r\n", &format!("HTTP/1.1 {response}\r\n\r\n"));
             assert_eq!(full.match_part(&response, &(40..100)).is_some(), expected, "{response:?}");
+        }
+    }
+
+    #[test]
+    fn encoded_body_is_continued_only_by_same_response() {
+        let encoded = |range| {
+            format!(
+                "{FULL_RESPONSE}\r\nx-amz-transfer-encoding: append-md5\r\nx-amz-content-range: bytes {range}/200"
+            )
+        };
+        let resume = resume_plan("GET / HTTP/1.1\r\nRange: bytes=10-93\r\n", &encoded("10-93")).unwrap();
+        assert_eq!(resume.header_lines(&(40..100)), b"If-Match: \"a\"\r\n");
+        for (response, expected) in
+            [(encoded("10-93"), true), (encoded("40-123"), false), (FULL_RESPONSE.to_owned(), false)]
+        {
+            let (_, head) =
+                parse_heads("GET / HTTP/1.1\r\nHost: a\r\n\r\n", &format!("HTTP/1.1 {response}\r\n\r\n"));
+            assert_eq!(resume.match_part(&head, &(40..100)).is_some(), expected, "{response}");
         }
     }
 

@@ -31,7 +31,7 @@ use crate::{
     stream::BufferedStream,
     upstream::{
         Attempt, AttemptError, BodyPart, BodyPlan, ForwardError, PartSource, RemoteParts, ResumePlan,
-        SlowResponseAction, Transfer, UpstreamExchange, can_use_if_match,
+        SlowResponseAction, Transfer, UpstreamExchange, can_use_if_match, has_amz_encoding,
     },
 };
 
@@ -201,7 +201,8 @@ impl GroupRead {
             () = self.client.wait_until_hung(&member) => return Ok(None),
         };
         match result {
-            Ok(()) if response.fields.get(GROUP_HEADER).is_none() => Ok(Some(
+            // An older member may have stored an encoded range as the whole object.
+            Ok(()) if response.fields.get(GROUP_HEADER).is_none() && !has_amz_encoding(response) => Ok(Some(
                 UpstreamExchange::from_remote_cache(stream, MemberResponse::new(&self.client, member)),
             )),
             Err(AttemptError::ClientDisconnected) => Err(ForwardError::ClientDisconnected),

@@ -418,7 +418,12 @@ impl Storage {
             let _guard = self.update_lock.lock();
             self.record_in_memory(key).or_else(|| {
                 let stored = disk.lookup(key)?;
-                let record = ObjectRecord::from_stored(CachedObject::new(*key, stored.version()))?;
+                let Some(record) = ObjectRecord::from_stored(CachedObject::new(*key, stored.version()))
+                else {
+                    // A later fill of the same version would keep these bytes.
+                    disk.evict(key);
+                    return None;
+                };
                 let record = if stored.needs_revalidation() { record.without_freshness() } else { record };
                 Some(self.insert_while_locked(*key, record))
             })
@@ -516,7 +521,12 @@ impl Storage {
     }
 
     /// Applies the result of a lookup. An origin response received in the meantime takes precedence.
-    fn apply_index_lookup(&self, key: CacheKey, stored_object: Result<Option<CachedObject>, StoreError>) {
+    fn apply_index_lookup(&self, key: CacheKey, mut stored_object: Result<Option<CachedObject>, StoreError>) {
+        if let Ok(found) = &mut stored_object
+            && found.take_if(|found| !ObjectRecord::is_valid(found)).is_some()
+        {
+            self.bucket().into_iter().for_each(|store| store.evict(key));
+        }
         let _guard = self.update_lock.lock();
         if let Some(CacheEntry::LookupPending(_, Some(response))) = self.entries.get(&key) {
             return self.apply_late_index_lookup(key, stored_object.ok().flatten(), &response);

@@ -19,7 +19,7 @@ use super::{
     request::RequestedRange,
     vary::{self, BackendsSalt, VarySelector},
 };
-use crate::upstream::body_range;
+use crate::upstream::{body_range, has_amz_encoding};
 
 /// Objects that were modified more recently than this are not cached. `Last-Modified` has a resolution of one
 /// second, so another change within the same second could go unnoticed.
@@ -282,6 +282,10 @@ impl VersionMetadata {
         if length != head.len() || response.status == 206 || body_len(response) != Some(size) {
             return None;
         }
+        // Existing caches may have such an entry, whose bytes are not those of the object.
+        if has_amz_encoding(response) {
+            return None;
+        }
         let mut version =
             Self::from_response(&empty_request, response, size, BackendsSalt::default(), generated_at);
         version.has_checksums = response.fields.get(CHECKSUM_MODE).is_some();
@@ -329,6 +333,7 @@ fn has_storable_status(request: &RequestHead, response: &ResponseHead) -> bool {
     (200..600).contains(&response.status)
         && !REQUEST_SPECIFIC_STATUSES.contains(&response.status)
         && response.fields.get("content-range").is_none()
+        && !has_amz_encoding(response)
         && (response.status == 200 || request.fields.get("authorization").is_none())
         && (is_understood || !CacheControl::from_headers(&response.fields).must_understand)
 }

@@ -54,6 +54,8 @@ fn only_shareable_responses_are_cacheable() {
         "Vary: Origin, *\r\n",
         "Vary: Sidecar-Client-Id\r\n",
         "Content-Range: bytes 0-9/10\r\n",
+        "x-amz-content-range: bytes 0-9/20\r\n",
+        "x-amz-transfer-encoding: append-md5\r\n",
         "x-amz-server-side-encryption: aws:kms\r\n",
         "x-amz-server-side-encryption: aws:kms:dsse\r\n",
         "x-amz-server-side-encryption-customer-algorithm: AES256\r\n",
@@ -68,6 +70,20 @@ fn only_shareable_responses_are_cacheable() {
         object.replace("08:00:00", "08:59:59"),
     ] {
         assert!(cacheable_version(SIGNED, &other).is_none(), "{other}");
+    }
+}
+
+#[test]
+fn stored_entry_with_encoded_body_is_rejected() {
+    for (line, is_valid) in [
+        ("", true),
+        ("x-amz-transfer-encoding: append-md5\r\n", false),
+        ("X-Amz-Content-Range: bytes 0-9/20\r\n", false),
+    ] {
+        let head = format!("HTTP/1.1 200 OK\r\n{OBJECT_HEADERS}{line}Content-Length: 26\r\n\r\n");
+        let stored = [&[0; STORED_HEAD_PREFIX_LEN], head.as_bytes()].concat();
+        let version = VersionMetadata::decode_head(&stored, 26, &mut ResponseHead::default());
+        assert_eq!(version.is_some(), is_valid, "{line}");
     }
 }
 
