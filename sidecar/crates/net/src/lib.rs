@@ -22,6 +22,7 @@ pub mod limits;
 mod listen;
 mod listen_socket;
 mod local_address;
+pub mod local_peer;
 pub mod memory;
 pub mod memory_monitor;
 pub mod mesh;

@@ -10,10 +10,8 @@ use std::{
     time::Duration,
 };
 
-use sidecar_net::Stream;
+use sidecar_net::{Stream, local_peer};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
-
-use super::local_peer;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -11,7 +11,6 @@ mod flow;
 mod half_closed;
 mod idle;
 mod listener;
-mod local_peer;
 mod mesh;
 mod metrics;
 mod open_connection;

@@ -11,8 +11,9 @@ use rustix::{
     io::Errno,
     net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with},
 };
-use sidecar_net::{AsyncTcpStream, Socket};
 use socket2::SockRef;
+
+use crate::{AsyncTcpStream, Socket};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
@@ -23,6 +24,7 @@ const ALL_STATES: [u8; 4] = [0xff; 4];
 const ANY_INTERFACE: [u8; 4] = [0; 4];
 const INET_DIAG_NOCOOKIE: [u8; 8] = [0xff; 8];
 const TCP_FIN_WAIT2: u8 = 5;
+const TCP_LISTEN: u8 = 10;
 
 /// The length of an `nlmsghdr` and an `inet_diag_req_v2`.
 const REQUEST_LEN: u32 = 72;
@@ -30,17 +32,24 @@ const REQUEST_LEN: u32 = 72;
 const RESPONSE_LEN: usize = 88;
 const TYPE_OFFSET: usize = 4;
 const STATE_OFFSET: usize = 17;
+const RECEIVE_QUEUE_OFFSET: usize = 72;
 const INODE_OFFSET: usize = 84;
 
 /// Returns `true` if the peer is local and has closed its socket, as opposed to shutting down its write side.
-pub(super) fn has_closed(socket: &Socket) -> bool {
+pub fn has_closed(socket: &Socket) -> bool {
     match socket {
-        Socket::Tcp(stream) => addresses_seen_by_peer(stream)
-            .and_then(|(local, remote)| is_orphaned(local, remote))
-            .unwrap_or(false),
+        // Such a socket has sent all its data and belongs to no process.
+        Socket::Tcp(stream) => describe_peer(stream)
+            .is_ok_and(|peer| peer[STATE_OFFSET] == TCP_FIN_WAIT2 && peer[INODE_OFFSET..] == [0; 4]),
         Socket::Unix(stream) => send(stream, &[], SendFlags::NOSIGNAL) == Err(Errno::PIPE),
         Socket::Tunnel(_) | Socket::Plaintext(_) => false,
     }
+}
+
+/// Returns the number of bytes that the peer has received but not read yet, or `None` if it is not a local TCP socket.
+pub fn unread_bytes(socket: &Socket) -> Option<u32> {
+    let Socket::Tcp(stream) = socket else { return None };
+    describe_peer(stream).ok()?[RECEIVE_QUEUE_OFFSET..].first_chunk().copied().map(u32::from_ne_bytes)
 }
 
 /// Returns the local and remote address of the peer's socket, allowing for the pod's redirect rules.
@@ -54,8 +63,9 @@ fn addresses_seen_by_peer(stream: &AsyncTcpStream) -> io::Result<(SocketAddr, So
     Ok((peer, stream.original_destination().ok().filter(|dialed| *dialed != peer).unwrap_or(local)))
 }
 
-/// Returns `true` if the socket with these addresses has sent all its data and belongs to no process.
-fn is_orphaned(local: SocketAddr, remote: SocketAddr) -> io::Result<bool> {
+/// Returns the kernel's description of the peer's socket.
+fn describe_peer(stream: &AsyncTcpStream) -> io::Result<[u8; RESPONSE_LEN]> {
+    let (local, remote) = addresses_seen_by_peer(stream)?;
     let family = if local.ip().to_canonical().is_ipv4() { AF_INET } else { AF_INET6 };
     let request = [
         &REQUEST_LEN.to_ne_bytes()[..],
@@ -78,14 +88,39 @@ fn is_orphaned(local: SocketAddr, remote: SocketAddr) -> io::Result<bool> {
     send(&kernel, &request.concat(), SendFlags::empty())?;
     let mut response = [0; RESPONSE_LEN];
     recv(&kernel, &mut response[..], RecvFlags::empty())?;
-    Ok(response[TYPE_OFFSET..].starts_with(&SOCK_DIAG_BY_FAMILY.to_ne_bytes())
-        && response[STATE_OFFSET] == TCP_FIN_WAIT2
-        && response[INODE_OFFSET..] == [0; 4])
+    // Without such a connection, the kernel describes a socket that listens on the same port.
+    let is_found = response[TYPE_OFFSET..].starts_with(&SOCK_DIAG_BY_FAMILY.to_ne_bytes())
+        && response[STATE_OFFSET] != TCP_LISTEN;
+    if is_found { Ok(response) } else { Err(io::ErrorKind::NotFound.into()) }
 }
 
 fn padded_octets(address: IpAddr) -> [u8; 16] {
     match address.to_canonical() {
         IpAddr::V4(address) => (u128::from(address.to_bits()) << 96).to_be_bytes(),
         IpAddr::V6(address) => address.octets(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{Read, Write},
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn counts_bytes_that_peer_has_not_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        server.write_all(&[0; 1000]).unwrap();
+        server.set_nonblocking(true).unwrap();
+        let socket = Socket::Tcp(AsyncTcpStream::from_std(server).unwrap());
+        for unread in [600, 200] {
+            client.read_exact(&mut [0; 400]).unwrap();
+            assert_eq!(unread_bytes(&socket), Some(unread));
+        }
     }
 }
