@@ -246,7 +246,7 @@ async fn ranges_fill_the_stripes_of_whole_reads() -> Result<()> {
 }
 
 #[tokio::test]
-async fn member_authorizes_its_stripes_once() -> Result<()> {
+async fn group_authorizes_read_once() -> Result<()> {
     const LENGTH: usize = 12 * MIB + 1;
     let mut group = Group::new("group-authorization", 2, 1, LENGTH).await?;
     group.reads_whole_objects = true;
@@ -258,7 +258,7 @@ async fn member_authorizes_its_stripes_once() -> Result<()> {
     let requests = || group.total("sidecar_http_requests_total");
     let before = requests();
     group.read(0, 0, 0..LENGTH).await?;
-    ensure!(requests() - before == 2.0, "four stripes took {} requests", requests() - before);
+    ensure!(requests() - before == 1.0, "four stripes took {} requests", requests() - before);
     Ok(())
 }
 

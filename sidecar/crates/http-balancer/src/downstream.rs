@@ -139,6 +139,14 @@ impl Downstream {
         probe.poll_disconnected(context, &mut self.stream, next_output)
     }
 
+    /// Ready when the client has disconnected or canceled a request whose response has begun.
+    pub(crate) fn poll_gone(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match self.stream.transport_delimits_body() {
+            true => self.stream.transport.poll_canceled(context),
+            false => self.poll_disconnected(context, true, NextOutput::Other),
+        }
+    }
+
     /// Checks whether the client has closed while nothing was watching it, as during a connection attempt.
     pub(crate) fn check_for_early_close(&mut self) {
         let transport = &self.stream.transport;

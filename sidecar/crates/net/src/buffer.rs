@@ -68,7 +68,7 @@ impl Buffer {
     }
 
     /// Copies `bytes` into a buffer without spare capacity.
-    pub(crate) fn exact(bytes: &[u8]) -> Self {
+    pub fn exact(bytes: &[u8]) -> Self {
         Self { bytes: bytes.to_vec(), padding: 0, start: 0, end: bytes.len() }
     }
 

@@ -22,7 +22,7 @@ pub use self::{
         Cache, CacheRead, CachedObject, Fill, MAX_RESPONSE_HEADERS_BYTES, OriginId, PendingLookup,
         ResponseInterceptor, derive_encryption_key, is_valid_encryption_key, s3_client_for_local_listener,
     },
-    disk::{DiskCache, DiskDirectory, DiskFill, DiskObject, DiskRead, DiskSettings},
+    disk::{DiskCache, DiskDirectory, DiskFill, DiskLease, DiskObject, DiskRead, DiskSettings},
     error::{StoreError, root_cause},
     metrics::{CacheStoreMetrics, DESCRIPTORS, ObstacleCounts, StoreObstacle},
 };

@@ -65,11 +65,6 @@ impl Answer {
         }
     }
 
-    /// Returns `true` for a range that reaches the end of an object of `size` bytes.
-    pub(super) fn is_open_ended(&self, size: u64) -> bool {
-        matches!(self, Self::Partial(range) if range.end == size)
-    }
-
     /// Returns the bytes to send of an object of `size` bytes.
     pub(super) fn body_range(&self, size: u64) -> Range<u64> {
         match self {

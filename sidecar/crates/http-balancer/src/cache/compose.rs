@@ -17,7 +17,7 @@ use super::{
     control::is_one_of,
     key::{CHECKSUM_MODE, overrides_header, wants_checksums},
 };
-use crate::upstream::{AMZ_CONTENT_RANGE, AMZ_TRANSFER_ENCODING};
+use crate::upstream::read::{AMZ_CONTENT_RANGE, AMZ_TRANSFER_ENCODING};
 
 /// `Cache-Status` (RFC 9211) of a response served from the store after revalidation.
 pub(super) const STATUS_REVALIDATED: &str = "sidecar; fwd=stale; fwd-status=304";

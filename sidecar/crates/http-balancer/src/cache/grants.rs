@@ -25,7 +25,7 @@ use super::{
     key,
     record::ObjectRecord,
     revocations::Revocations,
-    stripes::READ_HEADER,
+    stripes::{PAUSE_HEADER, PROGRESS_HEADER, READ_HEADER, STRIPE_HEADER, VOUCHER_HEADER},
     vary::BackendsSalt,
 };
 
@@ -34,7 +34,7 @@ const HEADERS_OVERHEAD_BYTES: u64 = 96;
 const MAX_RECENT_OBJECTS: usize = 16 * 1024;
 
 /// Request headers that differ between the requests of one caller and do not identify it.
-const VOLATILE_HEADERS: [&str; 28] = [
+const VOLATILE_HEADERS: [&str; 32] = [
     "amz-sdk-invocation-id",
     "amz-sdk-request",
     "amz-sdk-retry",
@@ -49,7 +49,11 @@ const VOLATILE_HEADERS: [&str; 28] = [
     "pragma",
     "range",
     "referer",
+    PAUSE_HEADER,
+    PROGRESS_HEADER,
     READ_HEADER,
+    STRIPE_HEADER,
+    VOUCHER_HEADER,
     "traceparent",
     "tracestate",
     "uber-trace-id",

@@ -29,7 +29,7 @@ mod record;
 mod request;
 mod revocations;
 mod storage;
-pub(super) mod stripes;
+mod stripes;
 mod trust;
 mod vary;
 mod version;
@@ -49,12 +49,13 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache as Map;
 use sidecar_base::problem::Problem;
 use sidecar_net::limits::LogThrottle;
-use sidecar_s3_cache::{CacheKey, VersionId};
+use sidecar_s3_cache::CacheKey;
 
 pub use self::storage::CacheRegistry;
 use self::{
     collapse::PendingMisses,
     grants::Grants,
+    group::AuthorizedReads,
     hit_rate::{CacheTotals, HitRateMonitor, MissCounters},
     immutable::ImmutablePaths,
     parts::KnownParts,
@@ -69,12 +70,11 @@ use sidecar_http_types::message::{Method, RequestHead};
 
 use super::{
     context::RequestContext,
-    metrics::{CacheCounters, CacheResult},
+    metrics::{AbortCause, CacheCounters, CacheResult},
     sign::FillKey,
 };
 
 const MAX_RECENT_WRITES: usize = 4096;
-const MAX_AUTHORIZED_READS: usize = 1024;
 
 /// A listener's cache.
 pub(super) struct HttpCacheLayer {
@@ -90,9 +90,10 @@ pub(super) struct HttpCacheLayer {
     trust: RevalidationTrust,
     pending_misses: PendingMisses,
     parts: KnownParts,
-    /// The version that the origin has let a [striped read](stripes::StripedRead) have, and when.
-    authorized_reads: Map<([u8; 16], CacheKey), (VersionId, Instant)>,
+    authorized_reads: AuthorizedReads,
     log_throttle: LogThrottle,
+    /// One for each cause, so that a frequent one hides no other.
+    abort_log_throttles: [LogThrottle; AbortCause::ALL.len()],
     pub(super) fill_key: Option<Arc<FillKey>>,
     pub(super) counters: Arc<CacheCounters>,
     pub(super) misses: Arc<MissCounters>,
@@ -135,7 +136,8 @@ impl HttpCacheLayer {
             trust: RevalidationTrust::new(),
             pending_misses: PendingMisses::new(),
             parts: KnownParts::new(),
-            authorized_reads: Map::new(MAX_AUTHORIZED_READS),
+            authorized_reads: AuthorizedReads::new(),
+            abort_log_throttles: Default::default(),
             log_throttle: LogThrottle::default(),
             fill_key,
             counters: previous.map(|previous| Arc::clone(&previous.counters)).unwrap_or_default(),
@@ -196,6 +198,19 @@ impl HttpCacheLayer {
     fn record_reason(&self, context: &RequestContext, reason: MissReason) {
         self.misses.record(reason);
         context.cache_reason.set(Some(reason.name()));
+    }
+
+    /// Counts and logs a response that was cut off after its headers.
+    pub(super) fn record_aborted_body(&self, listener: &str, request: &RequestHead, cause: AbortCause) {
+        self.counters.aborted_bodies[cause as usize].fetch_add(1, Ordering::Relaxed);
+        if self.abort_log_throttles[cause as usize].should_log() {
+            tracing::warn!(
+                listener,
+                path = %key::split_target(request.path()).0.escape_ascii(),
+                cause = cause.name(),
+                "aborting a response whose remaining bytes are unavailable; the client must repeat its read"
+            );
+        }
     }
 
     fn totals(&self) -> CacheTotals {

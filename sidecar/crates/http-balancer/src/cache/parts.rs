@@ -8,7 +8,7 @@ use sidecar_http_types::message::{RequestHead, ResponseHead};
 use sidecar_s3_cache::{CacheKey, VersionId};
 
 use super::{compose::has_prefix, key::wants_checksums, record::ObjectRecord};
-use crate::upstream::body_range;
+use crate::upstream::read::body_range;
 
 const MAX_PARTS: usize = 16 * 1024;
 /// Leaves room for the part count and a checksum.

@@ -18,7 +18,7 @@ use sidecar_http_types::message::{Method, RequestHead, ResponseHead};
 use sidecar_s3_cache::CacheKey;
 
 use super::{control::parse_date, grants::without_signature, key::split_target};
-use crate::upstream::body_range;
+use crate::upstream::read::body_range;
 
 const MAX_READERS: usize = 16 * 1024;
 /// How long ranges keep failing if the reader is not seen to start over. This covers its retries, and other

@@ -26,6 +26,8 @@ pub(crate) struct CacheRequest {
     pub(super) grant_lifetime: Option<Duration>,
     /// Set for a read from the group that may be split.
     pub(super) striped_read: Option<StripedRead>,
+    /// Whether the read comes from a sidecar that understands a paused response.
+    pub(super) can_pause: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,13 +85,7 @@ impl CacheRequest {
         }
         let key = key::for_request(request, origin_id, public)?;
         if request.method == Method::Head {
-            return Some(Self {
-                key,
-                action: CacheAction::PassThrough,
-                is_public: public,
-                grant_lifetime: None,
-                striped_read: None,
-            });
+            return Some(Self::new(key, CacheAction::PassThrough, public));
         }
         let conditional = CONDITIONAL_HEADERS.iter().any(|name| request.fields.get(name).is_some());
         let action = match request.fields.get("range") {
@@ -103,7 +99,11 @@ impl CacheRequest {
                 range => range.map_or(CacheAction::ForwardAndStore, CacheAction::Read),
             },
         };
-        Some(Self { key, action, is_public: public, grant_lifetime: None, striped_read: None })
+        Some(Self::new(key, action, public))
+    }
+
+    fn new(key: CacheKey, action: CacheAction, is_public: bool) -> Self {
+        Self { key, action, is_public, grant_lifetime: None, striped_read: None, can_pause: false }
     }
 
     /// Returns `true` if the request modifies objects. The cache must see such requests from every client.
@@ -126,13 +126,7 @@ impl CacheRequest {
             true if form::boundary(&request.fields).is_some() => CacheAction::FormUpload,
             _ => CacheAction::Write,
         };
-        Some(Self {
-            key: key::for_object(request.host(), path, origin_id),
-            action,
-            is_public,
-            grant_lifetime: None,
-            striped_read: None,
-        })
+        Some(Self::new(key::for_object(request.host(), path, origin_id), action, is_public))
     }
 }
 

@@ -86,6 +86,10 @@ crds::metrics! {
         "Body bytes served from the cache instead of a backend",
         "To see how much backend traffic the cache saves";
 
+    pub(crate) CACHE_ABORTED_BODIES: Counter = "sidecar_http_cache_aborted_bodies", &["listener", "cause"],
+        "Responses through the cache that were cut off after their headers, by cause, such as `Changed` or `Denied`",
+        "When downloads break off: the S3 cache reference explains each cause";
+
     pub(crate) GROUP_READS: Counter = "sidecar_http_cache_group_reads", LISTENER_LABELS,
         "Reads that another member of the cache group answered. That member counts them as hits or misses",
         "To see that the group is in use: with N members, all but 1/N of the reads count here";

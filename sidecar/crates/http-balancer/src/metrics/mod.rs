@@ -109,6 +109,51 @@ pub(crate) struct CacheCounters {
     pub(crate) group_reads: AtomicU64,
     pub(crate) group_bytes: AtomicU64,
     pub(crate) group_failures: AtomicU64,
+    pub(crate) aborted_bodies: [AtomicU64; AbortCause::ALL.len()],
+}
+
+/// Why a response through the cache was cut off after its headers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AbortCause {
+    /// The object was overwritten or deleted before the rest was requested.
+    Changed,
+    /// The origin rejected the request for the rest, usually because the client's credentials have expired.
+    Denied,
+    /// The origin answered all retries with a server error.
+    OriginError,
+    NoResponse,
+    UnexpectedResponse,
+    /// The origin's response broke off too often, or could not be resumed.
+    Interrupted,
+    ChecksumMismatch,
+    /// The request's total timeout expired.
+    TimedOut,
+}
+
+impl AbortCause {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Changed,
+        Self::Denied,
+        Self::OriginError,
+        Self::NoResponse,
+        Self::UnexpectedResponse,
+        Self::Interrupted,
+        Self::ChecksumMismatch,
+        Self::TimedOut,
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Changed => "Changed",
+            Self::Denied => "Denied",
+            Self::OriginError => "OriginError",
+            Self::NoResponse => "NoResponse",
+            Self::UnexpectedResponse => "UnexpectedResponse",
+            Self::Interrupted => "Interrupted",
+            Self::ChecksumMismatch => "ChecksumMismatch",
+            Self::TimedOut => "TimedOut",
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

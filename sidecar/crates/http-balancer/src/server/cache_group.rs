@@ -18,8 +18,7 @@ use super::{
 use crate::{
     cache::{
         self,
-        group::{GROUP_HEADER, Lookup, MAX_AGE_HEADER, MemberError, Reply},
-        stripes::READ_HEADER,
+        group::{Lookup, MEMBER_HEADERS, MemberError, Reply},
     },
     context::RequestContext,
     downstream::Downstream,
@@ -95,6 +94,7 @@ async fn serve_request(
     let group = filters.cache_group().filter(|group| group.id.matches(&buffers.request));
     let reply = match (group, Lookup::parse(&buffers.request)) {
         (None, _) => Reply::OtherGroup,
+        (Some(group), Some(lookup)) if lookup.asks_for_authorization() => group.answer(lookup).await,
         _ if is_busy || connection.is_draining(worker) => Reply::Declined,
         (Some(group), Some(lookup)) => group.answer(lookup).await,
         (Some(_), None) => match serve_read(worker, connection, buffers).await {
@@ -116,7 +116,11 @@ async fn serve_read(
     let RequestBuffers { request, response, .. } = buffers;
     let filters = worker.filters();
     let group = filters.cache_group()?;
-    let cached = (&group.cache, None, group.classify(request, &connection.downstream.context)?);
+    let classified = group.classify(request, &connection.downstream.context)?;
+    if let Some(members) = worker.group_client() {
+        members.ask_vouchers(&classified, request).await;
+    }
+    let cached = (&group.cache, None, classified);
     let client = &mut connection.downstream;
     client.deadlines.start_request(&worker.settings().timeouts, false);
     client.cancel_on_half_close = true;
@@ -124,10 +128,7 @@ async fn serve_read(
     let upload = &mut RequestUpload::new(request, &client.stream, 0);
     let read = UpstreamRequest {
         request,
-        edits: RequestEdits {
-            omitted_headers: &[GROUP_HEADER, MAX_AGE_HEADER, READ_HEADER],
-            ..RequestEdits::default()
-        },
+        edits: RequestEdits { omitted_headers: &MEMBER_HEADERS, ..RequestEdits::default() },
         resume: None,
         site: None,
         at_most_once: false,

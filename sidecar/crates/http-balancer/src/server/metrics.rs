@@ -24,8 +24,8 @@ use crate::{
     cache::{MissReason, group::CacheGroup},
     filters::{Filters, sidekick_page},
     metrics::{
-        BackendCounters, CacheResult, FailedHandshakes, HandshakeKind, LimitViolationReporter, MirrorResult,
-        ProtectiveLimit, WorkerCounters, descriptors,
+        AbortCause, BackendCounters, CacheResult, FailedHandshakes, HandshakeKind, LimitViolationReporter,
+        MirrorResult, ProtectiveLimit, WorkerCounters, descriptors,
     },
     route::ListenerRoutes,
 };
@@ -293,6 +293,13 @@ fn encode_caches(encoder: &mut DescriptorEncoder<'_>, listeners: &[Arc<ListenerM
         ([("listener", *listener)], MetricValue::Count(counters.bytes_served.load(Ordering::Relaxed)))
     });
     encode_family(encoder, &descriptors::CACHE_BYTES, bytes)?;
+    let aborted = caching.iter().flat_map(|(listener, counters)| {
+        AbortCause::ALL.into_iter().map(|cause| {
+            let count = counters.aborted_bodies[cause as usize].load(Ordering::Relaxed);
+            ([("listener", *listener), ("cause", cause.name())], MetricValue::Count(count))
+        })
+    });
+    encode_family(encoder, &descriptors::CACHE_ABORTED_BODIES, aborted)?;
     let rejections = listeners.iter().filter_map(|listener| {
         Some((
             [("listener", &*listener.name)],
@@ -361,6 +368,7 @@ pub fn metric_groups() -> [MetricGroup; 5] {
                 &descriptors::CACHE_REQUESTS,
                 &descriptors::CACHE_MISSES,
                 &descriptors::CACHE_BYTES,
+                &descriptors::CACHE_ABORTED_BODIES,
                 &descriptors::GROUP_READS,
                 &descriptors::GROUP_BYTES,
                 &descriptors::GROUP_FAILURES,

@@ -15,7 +15,10 @@ use sidecar_net::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{TunnelLease, cached_body::CachedBodyStream, http2::UpstreamStream, transport::Transport};
+use super::{
+    TunnelLease, appended_md5::AppendedMd5Body, cached_body::CachedBodyStream, http2::UpstreamStream,
+    transport::Transport,
+};
 
 /// Bodies up to this size are copied into the output buffer after the head, which is cheaper than a vectored
 /// write.
@@ -86,6 +89,21 @@ impl BufferedStream {
         Self { input, ..Self::new(Transport::Cached(Box::new(body))) }
     }
 
+    /// Makes the stream deliver the next `length` bytes only, and verify the MD5 digest that follows them.
+    pub(crate) fn start_appended_md5(&mut self, length: u64) {
+        let source = std::mem::replace(self, Self::from_cached_body(CachedBodyStream::Buffered(None)));
+        *self = Self::new(Transport::AppendedMd5(Box::new(AppendedMd5Body::new(source, length))));
+    }
+
+    /// Undoes [`Self::start_appended_md5`], if it was called, after the whole body has been read.
+    #[inline]
+    pub(crate) fn end_appended_md5(&mut self) {
+        if let Transport::AppendedMd5(body) = &mut self.transport {
+            *self =
+                std::mem::replace(&mut body.source, Self::from_cached_body(CachedBodyStream::Buffered(None)));
+        }
+    }
+
     /// Returns the input that has not been consumed yet.
     pub(crate) fn input(&self) -> &[u8] {
         self.input.as_ref().map_or(&[], Buffer::filled)
@@ -94,6 +112,16 @@ impl BufferedStream {
     /// Takes the input buffer, including all unconsumed bytes.
     pub(crate) fn take_input(&mut self) -> Option<Buffer> {
         self.input.take()
+    }
+
+    /// Takes the first `count` bytes of the input, and keeps the others.
+    pub(super) fn split_input(&mut self, count: usize) -> Option<Buffer> {
+        if count == self.input().len() {
+            return self.input.take();
+        }
+        let taken = Buffer::exact(&self.input()[..count]);
+        self.consume(count);
+        Some(taken)
     }
 
     /// Discards `count` bytes from the start of the input.

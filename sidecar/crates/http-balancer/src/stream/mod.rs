@@ -1,5 +1,6 @@
 //! Data transfer: buffered connections, body forwarding between them, and HTTP/2 streams.
 
+mod appended_md5;
 mod buffered_stream;
 mod cached_body;
 mod half_close;
@@ -11,6 +12,7 @@ mod tunnel_lease;
 mod upload;
 
 pub(super) use self::{
+    appended_md5::MD5_BYTES,
     buffered_stream::BufferedStream,
     cached_body::CachedBodyStream,
     half_close::{HalfCloseProbe, NextOutput},

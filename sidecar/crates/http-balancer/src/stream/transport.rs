@@ -15,6 +15,7 @@ use sidecar_net::{AsyncTcpStream, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{
+    appended_md5::AppendedMd5Body,
     cached_body::CachedBodyStream,
     http2::{DownstreamStream, Http2BodyWriter, Http2Session, UpstreamStream},
     mirror::MirroredBody,
@@ -29,6 +30,8 @@ pub(crate) enum Transport {
     Http2Upstream(Box<UpstreamStream>),
     /// A body from the cache.
     Cached(Box<CachedBodyStream>),
+    /// A backend's connection, while its body has an appended checksum.
+    AppendedMd5(Box<AppendedMd5Body>),
     /// A mirrored request, whose response is discarded.
     Mirrored(Box<MirroredBody>),
 }
@@ -110,7 +113,7 @@ impl Transport {
         match self {
             Self::Http2Downstream(downstream) => downstream.stream(),
             Self::Http2Upstream(upstream) => upstream.session_and_stream_if_sent(),
-            Self::Socket(_) | Self::Cached(_) | Self::Mirrored(_) => None,
+            Self::Socket(_) | Self::Cached(_) | Self::AppendedMd5(_) | Self::Mirrored(_) => None,
         }
     }
 
@@ -139,7 +142,11 @@ impl Transport {
     pub(crate) fn poll_canceled(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match self {
             Self::Http2Downstream(downstream) => downstream.poll_canceled(context),
-            Self::Socket(_) | Self::Http2Upstream(_) | Self::Cached(_) | Self::Mirrored(_) => Poll::Pending,
+            Self::Socket(_)
+            | Self::Http2Upstream(_)
+            | Self::Cached(_)
+            | Self::AppendedMd5(_)
+            | Self::Mirrored(_) => Poll::Pending,
         }
     }
 
@@ -148,7 +155,7 @@ impl Transport {
         match self {
             Self::Http2Downstream(downstream) => downstream.body(),
             Self::Http2Upstream(upstream) => Some(upstream.body()),
-            Self::Socket(_) | Self::Cached(_) | Self::Mirrored(_) => None,
+            Self::Socket(_) | Self::Cached(_) | Self::AppendedMd5(_) | Self::Mirrored(_) => None,
         }
     }
 
@@ -157,7 +164,7 @@ impl Transport {
         match self {
             Self::Http2Downstream(downstream) => downstream.end_body(trailers),
             Self::Http2Upstream(upstream) => upstream.end_body(trailers),
-            Self::Socket(_) | Self::Cached(_) | Self::Mirrored(_) => Ok(()),
+            Self::Socket(_) | Self::Cached(_) | Self::AppendedMd5(_) | Self::Mirrored(_) => Ok(()),
         }
     }
 
@@ -165,7 +172,9 @@ impl Transport {
         match self {
             Self::Http2Downstream(downstream) => downstream.take_trailers(),
             Self::Http2Upstream(upstream) => upstream.take_trailers(),
-            Self::Socket(_) | Self::Cached(_) | Self::Mirrored(_) => Ok(Trailers::default()),
+            Self::Socket(_) | Self::Cached(_) | Self::AppendedMd5(_) | Self::Mirrored(_) => {
+                Ok(Trailers::default())
+            }
         }
     }
 
@@ -219,18 +228,35 @@ impl Transport {
         }
     }
 
+    /// Like [`Self::queued_bytes`], but also counts the bytes that a local peer has received and not read yet.
+    pub(crate) fn unread_bytes(&self) -> u64 {
+        // Bytes only move from the first queue to the second, so this order misses none.
+        let queued = self.queued_bytes() as u64;
+        let received =
+            self.socket().and_then(|stream| sidecar_net::local_peer::unread_bytes(stream.socket()));
+        queued + u64::from(received.unwrap_or(0))
+    }
+
     /// Returns the stream if this is a request to an HTTP/2 backend.
     pub(crate) fn as_upstream_stream(&self) -> Option<&UpstreamStream> {
         match self {
             Self::Http2Upstream(upstream) => Some(upstream),
-            Self::Socket(_) | Self::Http2Downstream(_) | Self::Cached(_) | Self::Mirrored(_) => None,
+            Self::Socket(_)
+            | Self::Http2Downstream(_)
+            | Self::Cached(_)
+            | Self::AppendedMd5(_)
+            | Self::Mirrored(_) => None,
         }
     }
 
     pub(crate) fn socket(&self) -> Option<&Stream> {
         match self {
             Self::Socket(stream) => Some(stream),
-            Self::Http2Downstream(_) | Self::Http2Upstream(_) | Self::Cached(_) | Self::Mirrored(_) => None,
+            Self::Http2Downstream(_)
+            | Self::Http2Upstream(_)
+            | Self::Cached(_)
+            | Self::AppendedMd5(_)
+            | Self::Mirrored(_) => None,
         }
     }
 }
@@ -249,6 +275,7 @@ macro_rules! each {
             Self::Http2Downstream($inner) => $call,
             Self::Http2Upstream($inner) => $call,
             Self::Cached($inner) => $call,
+            Self::AppendedMd5($inner) => $call,
             Self::Mirrored($inner) => $call,
         }
     };

@@ -12,10 +12,10 @@ use sidecar_core::balance::{AttemptOutcome, InFlightGuard, Liveness, SessionHash
 use sidecar_http_types::message::{GrpcStatus, ResponseHead};
 
 use super::{
-    body_plan::{BodyPlan, PartSource},
     grpc_call::{ClientDeadline, GrpcCallGuard},
     pinned::PinnedConnection,
     pool::{ConnectionPool, UpstreamConnection},
+    read::BodyPlan,
 };
 use crate::{
     metrics::{BackendCounters, CacheCounters},
@@ -29,7 +29,7 @@ pub(crate) struct UpstreamExchange {
     /// Receives a copy of the response body.
     body_tap: Option<Box<dyn BodyTap>>,
     /// If set, the body consists of these parts instead of coming from `connection`.
-    plan: Option<Box<BodyPlan<Self>>>,
+    plan: Option<Box<BodyPlan>>,
 }
 
 enum ResponseSource {
@@ -75,7 +75,7 @@ impl UpstreamExchange {
     }
 
     /// Creates an exchange whose response body is only partly cached.
-    pub(crate) fn from_plan(plan: BodyPlan<Self>, counters: &Arc<CacheCounters>) -> Self {
+    pub(crate) fn from_plan(plan: BodyPlan, counters: &Arc<CacheCounters>) -> Self {
         Self { plan: Some(Box::new(plan)), ..Self::from_cache(CachedBodyStream::Buffered(None), counters) }
     }
 
@@ -90,21 +90,17 @@ impl UpstreamExchange {
         cache.poll_hung(context, received)
     }
 
-    pub(crate) fn plan_mut(&mut self) -> Option<&mut BodyPlan<Self>> {
+    pub(crate) fn plan_mut(&mut self) -> Option<&mut BodyPlan> {
         self.plan.as_deref_mut()
     }
 
-    pub(crate) fn take_plan(&mut self) -> Option<Box<BodyPlan<Self>>> {
+    pub(crate) fn take_plan(&mut self) -> Option<Box<BodyPlan>> {
         self.plan.take()
     }
 
     /// Also writes the response body to `copy`, to fill the cache.
     pub(crate) fn with_body_tap(self, tap: Option<impl BodyTap + 'static>) -> Self {
         Self { body_tap: tap.map(|tap| Box::new(tap) as _), ..self }
-    }
-
-    pub(crate) fn with_boxed_tap(self, tap: Box<dyn BodyTap>) -> Self {
-        Self { body_tap: Some(tap), ..self }
     }
 
     pub(crate) fn take_body_tap(&mut self) -> Option<Box<dyn BodyTap>> {
@@ -118,11 +114,10 @@ impl UpstreamExchange {
 
     /// Returns when the request was sent to the backend, or `None` for a cached response.
     pub(crate) fn sent_at(&self) -> Option<Instant> {
-        let Some(plan) = &self.plan else { return self.selected_backend().map(|selected| selected.sent_at) };
-        plan.parts.iter().find_map(|part| match &part.source {
-            PartSource::Open { exchange, .. } => exchange.sent_at(),
-            PartSource::Cached(_) | PartSource::Gap => None,
-        })
+        match &self.plan {
+            Some(plan) => plan.sent_at(),
+            None => self.selected_backend().map(|selected| selected.sent_at),
+        }
     }
 
     fn selected_backend(&self) -> Option<&SelectedBackend> {
@@ -194,25 +189,32 @@ impl UpstreamExchange {
     }
 
     pub(crate) fn record_body_bytes(&self, upload: &RequestUpload, received: u64) {
-        let counters = match &self.source {
-            ResponseSource::Backend(selected) => &selected.inflight_guard.backend().metrics,
-            ResponseSource::RemoteCache(cache) => return cache.record_body_bytes(received),
-            ResponseSource::Cache(counters) => {
-                counters.bytes_served.fetch_add(received, Ordering::Relaxed);
-                return;
-            }
-        };
         if received > 0 {
-            counters.bytes_received.fetch_add(received, Ordering::Relaxed);
+            self.record_received_bytes(received);
         }
-        if upload.bytes_sent() > 0 {
-            counters.bytes_sent.fetch_add(upload.bytes_sent(), Ordering::Relaxed);
+        if let Some(selected) = self.selected_backend().filter(|_| upload.bytes_sent() > 0) {
+            selected
+                .inflight_guard
+                .backend()
+                .metrics
+                .bytes_sent
+                .fetch_add(upload.bytes_sent(), Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn record_received_bytes(&self, count: u64) {
+        let counter = match &self.source {
+            ResponseSource::Backend(selected) => &selected.inflight_guard.backend().metrics.bytes_received,
+            ResponseSource::RemoteCache(cache) => return cache.record_body_bytes(count),
+            ResponseSource::Cache(counters) => &counters.bytes_served,
+        };
+        counter.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Completes the exchange and returns a `reusable` connection to the pool. A pinned connection is
     /// returned to the caller instead.
-    pub(crate) fn finish(self, reusable: bool) -> Option<Box<PinnedConnection>> {
+    pub(crate) fn finish(mut self, reusable: bool) -> Option<Box<PinnedConnection>> {
+        self.connection.stream.end_appended_md5();
         self.report_completion();
         if reusable && let ResponseSource::RemoteCache(cache) = &self.source {
             cache.release(self.connection.stream);

@@ -6,7 +6,6 @@
 
 mod attempt;
 mod attempt_history;
-mod body_plan;
 mod exchange;
 mod forward;
 mod grpc_call;
@@ -15,8 +14,8 @@ mod http2_pool;
 mod pinned;
 mod planner;
 mod pool;
+pub(super) mod read;
 pub(super) mod response_class;
-mod resume;
 mod slow_response;
 mod unanswered;
 
@@ -36,16 +35,9 @@ use sidecar_net::{HopChain, Stream};
 
 pub(super) use self::{
     attempt::{Attempt, AttemptError, ProgressTracker},
-    body_plan::{
-        BodyPart, BodyPlan, MIN_SPAN_BYTES, PartSource, ReadAheadLimits, RemoteParts, Reservation,
-        SpanSource, Transfer,
-    },
     exchange::{RemoteCache, UpstreamExchange},
     forward::{ForwardError, ResumeContext, UpstreamRequest, forward},
     pinned::{PinnedConnection, PinnedHttp2},
-    resume::{
-        AMZ_CONTENT_RANGE, AMZ_TRANSFER_ENCODING, ResumePlan, body_range, can_use_if_match, has_amz_encoding,
-    },
     slow_response::SlowResponseAction,
 };
 use self::{

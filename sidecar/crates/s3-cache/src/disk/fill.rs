@@ -12,6 +12,7 @@ use std::{
 use tokio::time::{Sleep, sleep};
 
 use super::{
+    object::FillProgress,
     pacing::PAUSE_MS,
     store::FillRegistration,
     writer::{Chunk, Command},
@@ -67,6 +68,52 @@ impl DiskFill {
             }
             self.pause = Some(Box::pin(sleep(Duration::from_millis(PAUSE_MS))));
         }
+    }
+
+    /// Returns how many bytes can be pushed without skipping any, for a response whose client will read them from the
+    /// disk. That is 0 if the disk cannot keep more for it.
+    pub fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<usize> {
+        loop {
+            if let Some(pause) = &mut self.pause {
+                ready!(pause.as_mut().poll(context));
+                self.pause = None;
+            }
+            let FillRegistration { store, progress, .. } = &*self.registration;
+            if !self.needs_more_bytes()
+                || !progress.is_shareable.load(Relaxed)
+                || !store.can_keep_unread_bytes()
+            {
+                return Poll::Ready(0);
+            }
+            if !store.is_behind()
+                && let Some((_, max_len)) = self.write_buffer()
+            {
+                return Poll::Ready(max_len);
+            }
+            self.pause = Some(Box::pin(sleep(Duration::from_millis(PAUSE_MS))));
+        }
+    }
+
+    /// Returns `true` if a read waits for the next bytes. The task is woken when that or [`Self::is_followed`] changes.
+    pub fn is_awaited(&self, context: &Context<'_>) -> bool {
+        self.progress().demand.register(context.waker());
+        self.progress().has_waiter.load(Relaxed)
+    }
+
+    /// Returns `true` if another read may need bytes that have not arrived yet.
+    pub fn is_followed(&self) -> bool {
+        self.needs_more_bytes()
+            && self.progress().is_shareable.load(Relaxed)
+            && self.registration.object.has_follower_beyond(self.offset)
+    }
+
+    /// Makes all bytes so far readable, without waiting for more.
+    pub fn flush(&mut self) {
+        self.send_chunk();
+    }
+
+    pub(super) fn progress(&self) -> &FillProgress {
+        &self.registration.progress
     }
 
     /// Copies the next bytes of the response. Never blocks.
@@ -131,12 +178,15 @@ impl DiskFill {
     /// Queues the current chunk, unless its bytes are already stored.
     fn send_chunk(&mut self) {
         let object = &self.registration.object;
-        if let Some(chunk) = self.chunk.take().filter(|chunk| object.first_gap(chunk.range()).is_some()) {
-            self.has_queued_chunk = true;
-            self.registration.store.queued_bytes.fetch_add(chunk.bytes.len() as u64, Relaxed);
-            // Sending fails only if the writer has panicked, which the hang detection reports.
-            let _ = self.commands.send(Command::Write(chunk));
+        let Some(chunk) = self.chunk.take().filter(|chunk| !chunk.bytes.is_empty()) else { return };
+        if object.first_gap(chunk.range()).is_none() {
+            // A read that waits for later bytes must see that the fill is advancing.
+            return object.fill_progressed.notify_waiters();
         }
+        self.has_queued_chunk = true;
+        self.registration.store.queued_bytes.fetch_add(chunk.bytes.len() as u64, Relaxed);
+        // Sending fails only if the writer has panicked, which the hang detection reports.
+        let _ = self.commands.send(Command::Write(chunk));
     }
 }
 

@@ -9,6 +9,7 @@ mod fill;
 mod free_space;
 mod index;
 mod index_file;
+mod lease;
 mod loading;
 mod location;
 mod maintenance;
@@ -38,10 +39,11 @@ use tokio::{
 };
 
 pub use self::{
-    fill::DiskFill, location::DiskSettings, maintenance::DiskDirectory, object::DiskObject, read::DiskRead,
+    fill::DiskFill, lease::DiskLease, location::DiskSettings, maintenance::DiskDirectory, object::DiskObject,
+    read::DiskRead,
 };
 use self::{
-    store::DiskStore,
+    store::{DiskStore, FillRegistration},
     writer::{Command, Writer},
 };
 use crate::{CacheKey, CacheStoreMetrics, ObjectVersion, ObstacleCounts, StoreError, metrics::AbandonReason};
@@ -154,9 +156,31 @@ impl DiskCache {
         Some(fill)
     }
 
-    /// Returns `true` if responses arrive faster than they are written.
-    pub fn is_behind(&self) -> bool {
-        self.store.is_behind()
+    /// Keeps `range` of an object readable until the lease is dropped.
+    pub fn lease(&self, object: Arc<DiskObject>, range: Range<u64>) -> DiskLease {
+        DiskLease::new(&self.store, object, range)
+    }
+
+    /// Like [`Self::start_range_fill`], for a leased version. It does not replace a newer one.
+    pub fn start_leased_fill(&self, lease: &DiskLease, range: Range<u64>) -> Option<DiskFill> {
+        let stored = range.start..range.end.min(range.start.saturating_add(self.max_fill_bytes()));
+        let admission = self.check_admission(stored.end - stored.start);
+        admission.inspect_err(|reason| self.store.record_abandoned_fill(*reason)).ok()?;
+        lease.object.first_gap(stored.clone())?;
+        let registration = FillRegistration {
+            store: Arc::clone(&self.store),
+            object: Arc::clone(&lease.object),
+            progress: lease.object.add_fill(stored.clone()),
+        };
+        let mut fill = DiskFill::new(registration, self.commands.clone());
+        fill.is_truncated = stored.end < range.end;
+        lease.adopt(&fill);
+        Some(fill)
+    }
+
+    /// Returns `true` if the disk can take another download that no client waits for yet.
+    pub fn can_read_ahead(&self) -> bool {
+        !self.store.is_behind() && self.store.can_keep_unread_bytes()
     }
 
     pub fn max_fill_bytes(&self) -> u64 {

@@ -4,11 +4,12 @@ use std::{
     ops::Range,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
-use parking_lot::RwLock;
+use futures::task::AtomicWaker;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use super::{
@@ -42,6 +43,27 @@ struct ObjectState {
     /// Sorted by start offset, without overlaps.
     extents: Vec<Extent>,
     fills: Vec<Arc<FillProgress>>,
+    leases: Vec<Arc<LeasedRange>>,
+    /// The end of each read that relies on a fill.
+    follower_ends: Vec<u64>,
+}
+
+/// The bytes that a [lease](super::lease) still needs.
+pub(super) struct LeasedRange(Mutex<LeaseState>);
+
+struct LeaseState {
+    range: Range<u64>,
+    /// Each segment that has such bytes, and the offset after the last of them.
+    pins: Vec<(SegmentPin, u64)>,
+}
+
+/// Selects the bytes of fills that count as available.
+#[derive(Clone, Copy)]
+pub(super) struct FillView {
+    /// The fills of this lease count as far as they have been received.
+    pub(super) lease_id: Option<usize>,
+    /// Whether other fills count to their end, if they are close.
+    pub(super) follows_fills: bool,
 }
 
 /// The progress of a response that is being stored. All offsets are within the object.
@@ -57,13 +79,23 @@ pub(super) struct FillProgress {
     pub(super) has_waiter: AtomicBool,
     /// Whether the fill's own client has stopped reading.
     pub(super) is_client_stalled: AtomicBool,
+    /// Wakes the fill's response when a read starts to wait, or stops following.
+    pub(super) demand: AtomicWaker,
+    /// The lease that has adopted the fill, or 0.
+    pub(super) lease_id: AtomicUsize,
 }
 
 impl DiskObject {
     pub(super) fn new(key: CacheKey, version: ObjectVersion, is_persistent: bool) -> Self {
         let id = version.id;
-        let state =
-            ObjectState { version, needs_revalidation: false, extents: Vec::new(), fills: Vec::new() };
+        let state = ObjectState {
+            version,
+            needs_revalidation: false,
+            extents: Vec::new(),
+            fills: Vec::new(),
+            leases: Vec::new(),
+            follower_ends: Vec::new(),
+        };
         Self {
             key,
             id,
@@ -100,7 +132,7 @@ impl DiskObject {
 
     pub(super) fn is_empty(&self) -> bool {
         let state = self.state.read();
-        state.extents.is_empty() && state.fills.is_empty()
+        state.extents.is_empty() && state.fills.is_empty() && state.leases.is_empty()
     }
 
     pub(super) fn extent_at(&self, offset: u64) -> Option<Extent> {
@@ -122,11 +154,13 @@ impl DiskObject {
         None
     }
 
-    /// Pins the segments that hold `range`. Returns `None` unless every byte is stored or about to be. A fill
-    /// counts only if it is close to the start of its gap, or to `needed_offset` if that is later.
-    pub(super) fn pin(&self, range: Range<u64>, needed_offset: u64) -> Option<Vec<SegmentPin>> {
+    /// Pins the segments that hold `range`. Returns `None` unless every byte is stored or about to be, and otherwise
+    /// also whether some are not stored yet. A fill counts only if it is close to the start of its gap, or to
+    /// `needed_offset` if that is later.
+    pub(super) fn pin(&self, range: Range<u64>, needed_offset: u64) -> Option<(Vec<SegmentPin>, bool)> {
         let state = self.state.read();
         let mut pins: Vec<SegmentPin> = Vec::new();
+        let mut needs_fill = false;
         let mut offset = range.start;
         while offset < range.end {
             if let Some(extent) =
@@ -138,34 +172,64 @@ impl DiskObject {
                 offset = extent.span.end();
                 continue;
             }
-            offset = state.shared_fill_end(offset, needed_offset)?;
+            needs_fill = true;
+            let fills =
+                state.fills_covering(offset).filter(|fill| fill.can_be_followed(offset, needed_offset));
+            offset = fills.map(|fill| fill.end).max()?;
         }
-        Some(pins)
+        Some((pins, needs_fill))
     }
 
-    /// Returns the first span of `range` that is stored or about to be, and that `is_wanted`.
-    pub fn find_span(
-        &self,
-        range: Range<u64>,
-        is_wanted: impl Fn(&Range<u64>) -> bool,
-    ) -> Option<Range<u64>> {
+    /// Returns the start of `range`, as far as it is stored. With `follows_fills`, bytes also count that are about
+    /// to be.
+    pub fn prefix(&self, range: Range<u64>, follows_fills: bool) -> Range<u64> {
+        range.start..self.state.read().span_end(&range, FillView { lease_id: None, follows_fills })
+    }
+
+    /// Returns the first span of `range` that is available.
+    pub(super) fn find_span(&self, range: Range<u64>, view: FillView) -> Option<Range<u64>> {
         let state = self.state.read();
         let mut start = range.start;
         while start < range.end {
-            let mut end = start;
-            while end < range.end
-                && let Some(next) = state.available_end(end)
-            {
-                end = next.min(range.end);
-            }
-            if start < end && is_wanted(&(start..end)) {
+            let end = state.span_end(&(start..range.end), view);
+            if start < end {
                 return Some(start..end);
             }
-            let next_extent = state.extents_from(end).first().map(|extent| extent.span.start);
+            let next_extent = state.extents_from(start).first().map(|extent| extent.span.start);
             let fills = state.fills.iter().map(|fill| fill.written.load(Relaxed));
-            start = fills.chain(next_extent).filter(|start| *start > end).min()?;
+            start = fills.chain(next_extent).filter(|next| *next > start).min()?;
         }
         None
+    }
+
+    pub(super) fn add_lease(&self, range: Range<u64>) -> Arc<LeasedRange> {
+        let mut state = self.state.write();
+        let lease = Arc::new(LeasedRange(Mutex::new(LeaseState { range: range.clone(), pins: Vec::new() })));
+        let extents = state.extents_from(range.start).iter();
+        extents.take_while(|extent| extent.span.start < range.end).for_each(|extent| lease.pin(extent));
+        state.leases.push(Arc::clone(&lease));
+        lease
+    }
+
+    pub(super) fn remove_lease(&self, lease: &Arc<LeasedRange>) {
+        self.state.write().leases.retain(|other| !Arc::ptr_eq(other, lease));
+    }
+
+    /// Records that a read relies on fills for bytes before `end`.
+    pub(super) fn add_follower(&self, end: u64) {
+        self.state.write().follower_ends.push(end);
+    }
+
+    pub(super) fn remove_follower(&self, end: u64) {
+        let mut state = self.state.write();
+        if let Some(index) = state.follower_ends.iter().position(|other| *other == end) {
+            state.follower_ends.swap_remove(index);
+        }
+        state.fills.iter().for_each(|fill| fill.demand.wake());
+    }
+
+    pub(super) fn has_follower_beyond(&self, offset: u64) -> bool {
+        self.state.read().follower_ends.iter().any(|end| *end > offset)
     }
 
     /// Returns the fill that will store the byte at `offset` first.
@@ -181,6 +245,8 @@ impl DiskObject {
             is_shareable: AtomicBool::new(true),
             has_waiter: AtomicBool::new(false),
             is_client_stalled: AtomicBool::new(false),
+            demand: AtomicWaker::new(),
+            lease_id: AtomicUsize::new(0),
         });
         self.state.write().fills.push(Arc::clone(&fill));
         fill
@@ -194,7 +260,8 @@ impl DiskObject {
     /// Adds an extent that overlaps no other. Returns `false` if it was merged into the preceding one, which
     /// happens if the two are adjacent in the segment as well.
     pub(super) fn insert(&self, new: Extent) -> bool {
-        let extents = &mut self.state.write().extents;
+        let ObjectState { extents, leases, .. } = &mut *self.state.write();
+        leases.iter().for_each(|lease| lease.pin(&new));
         let index = extents.partition_point(|extent| extent.span.start < new.span.start);
         if let Some(Extent { span, segment, .. }) = extents[..index].last_mut()
             && Arc::ptr_eq(segment, &new.segment)
@@ -272,23 +339,59 @@ impl ObjectState {
         &self.extents[self.extents.partition_point(|extent| extent.span.end() <= offset)..]
     }
 
-    /// Returns the end of the extent or fill that has the byte at `offset`.
-    fn available_end(&self, offset: u64) -> Option<u64> {
-        let extent = self.extents_from(offset).first().filter(|extent| extent.span.start <= offset);
-        extent.map(|extent| extent.span.end()).or_else(|| self.shared_fill_end(offset, offset))
+    /// Returns the offset of the first byte of `range` that is not available, or its end.
+    fn span_end(&self, range: &Range<u64>, view: FillView) -> u64 {
+        let mut offset = range.start;
+        while offset < range.end
+            && let Some(end) = self.available_end(offset, view).filter(|end| *end > offset)
+        {
+            offset = end;
+        }
+        offset.min(range.end)
     }
 
-    /// Returns how far a read at `offset` can follow a fill. See [`DiskObject::pin`] for `needed_offset`.
-    fn shared_fill_end(&self, offset: u64, needed_offset: u64) -> Option<u64> {
-        let is_close = |fill: &FillProgress| {
-            offset.max(needed_offset.min(fill.end)) <= fill.received.load(Relaxed) + MAX_FILL_DISTANCE_BYTES
+    /// Returns how far the extent or fill that has the byte at `offset` can be read.
+    fn available_end(&self, offset: u64, view: FillView) -> Option<u64> {
+        let extent = self.extents_from(offset).first().filter(|extent| extent.span.start <= offset);
+        let fill_end = |fill: &Arc<FillProgress>| match view.lease_id == Some(fill.lease_id.load(Relaxed)) {
+            true => Some(fill.received.load(Relaxed).min(fill.end)),
+            false => (view.follows_fills && fill.can_be_followed(offset, offset)).then_some(fill.end),
         };
-        let fills =
-            self.fills_covering(offset).filter(|fill| fill.is_shareable.load(Relaxed) && is_close(fill));
-        fills.map(|fill| fill.end).max()
+        extent
+            .map(|extent| extent.span.end())
+            .or_else(|| self.fills_covering(offset).filter_map(fill_end).max())
     }
 
     fn fills_covering(&self, offset: u64) -> impl Iterator<Item = &Arc<FillProgress>> {
         self.fills.iter().filter(move |fill| (fill.written.load(Relaxed)..fill.end).contains(&offset))
+    }
+}
+
+impl FillProgress {
+    /// Returns `true` if a read at `offset` can rely on the fill. See [`DiskObject::pin`] for `needed_offset`.
+    fn can_be_followed(&self, offset: u64, needed_offset: u64) -> bool {
+        self.is_shareable.load(Relaxed)
+            && offset.max(needed_offset.min(self.end))
+                <= self.received.load(Relaxed) + MAX_FILL_DISTANCE_BYTES
+    }
+}
+
+impl LeasedRange {
+    fn pin(&self, extent: &Extent) {
+        let LeaseState { range, pins } = &mut *self.0.lock();
+        let end = extent.span.end();
+        if end <= range.start || extent.span.start >= range.end {
+            return;
+        }
+        match pins.iter_mut().rev().find(|(pin, _)| pin.protects(&extent.segment)) {
+            Some((_, needed_until)) => *needed_until = end.max(*needed_until),
+            None => pins.extend(extent.segment.pin().map(|pin| (pin, end))),
+        }
+    }
+
+    pub(super) fn release_before(&self, position: u64) {
+        let mut state = self.0.lock();
+        state.range.start = position;
+        state.pins.retain(|(_, needed_until)| *needed_until > position);
     }
 }

@@ -50,6 +50,8 @@ pub struct DiskRead {
     started_at_ms: u64,
     /// Total time spent waiting for another client, whose response this read follows.
     stall_time: Duration,
+    /// Whether the read relies on bytes that were not stored when it started.
+    needs_fill: bool,
     is_following_fill: bool,
     is_own_download: bool,
 }
@@ -66,28 +68,47 @@ impl DiskRead {
         range: Range<u64>,
         can_resume: bool,
     ) -> Option<Self> {
-        let now_ms = store.now_ms();
-        let pins = object.pin(range.clone(), if can_resume { range.start } else { range.end })?;
-        Some(Self {
+        let (pins, needs_fill) =
+            object.pin(range.clone(), if can_resume { range.start } else { range.end })?;
+        if needs_fill {
+            object.add_follower(range.end);
+        }
+        let mut read = Self::start_leased(store, object, range);
+        read.needs_fill = needs_fill;
+        read.can_resume = can_resume;
+        read._pins = pins;
+        Some(read)
+    }
+
+    /// Starts reading bytes that the caller keeps from being evicted.
+    pub(super) fn start_leased(store: &Arc<DiskStore>, object: Arc<DiskObject>, range: Range<u64>) -> Self {
+        Self {
             store: Arc::clone(store),
             object,
             remaining: range,
-            can_resume,
+            can_resume: true,
             io_timeout: store.io_timeout(),
-            _pins: pins,
+            _pins: Vec::new(),
             current: None,
             pending: None,
             is_cold: false,
-            started_at_ms: now_ms,
+            started_at_ms: store.now_ms(),
             stall_time: Duration::ZERO,
+            needs_fill: false,
             is_following_fill: false,
             is_own_download: false,
-        })
+        }
+    }
+
+    /// Returns `true` if the read relies on another response, which is still being stored.
+    pub fn needs_fill(&self) -> bool {
+        self.needs_fill
     }
 
     /// Marks a read of bytes that were downloaded for it, so that they do not count as used.
-    pub fn without_counting_hits(self) -> Self {
-        Self { is_own_download: true, ..self }
+    pub fn without_counting_hits(mut self) -> Self {
+        self.is_own_download = true;
+        self
     }
 
     pub fn remaining_len(&self) -> u64 {
@@ -291,6 +312,14 @@ impl DiskRead {
     }
 }
 
+impl Drop for DiskRead {
+    fn drop(&mut self) {
+        if self.needs_fill {
+            self.object.remove_follower(self.remaining.end);
+        }
+    }
+}
+
 /// Returns the time since an extent was verified, or `None` if that verification no longer holds.
 fn verification_age_ms(extent: &Extent, now_ms: u64) -> Option<u64> {
     let verification = extent.verification?;
@@ -361,6 +390,7 @@ async fn wait_for_fill(
     }
     let fill = fill.ok_or(StoreError::Missing)?;
     fill.has_waiter.store(true, Relaxed);
+    fill.demand.wake();
     let is_stalled = fill.is_client_stalled.load(Relaxed);
     let started_at = Instant::now();
     if timeout(limit, progressed).await.is_err() {

@@ -74,6 +74,8 @@ pub(super) struct DiskStore {
     pub(super) fill_memory_in_use: AtomicU64,
     /// The bytes that wait for the writer thread.
     pub(super) queued_bytes: AtomicU64,
+    /// The bytes that were downloaded ahead of their clients, and cannot be evicted until those have read them.
+    pub(super) unread_bytes: AtomicU64,
     pause_budget: Mutex<PauseBudget>,
     /// When the writer thread last finished a step, per [`Self::now_ms`].
     pub(super) writer_heartbeat_ms: AtomicU64,
@@ -106,6 +108,7 @@ impl DiskStore {
             is_loaded: watch::Sender::new(false),
             fill_memory_in_use: AtomicU64::new(0),
             queued_bytes: AtomicU64::new(0),
+            unread_bytes: AtomicU64::new(0),
             pause_budget: Mutex::default(),
             writer_heartbeat_ms: AtomicU64::new(0),
             stats: metrics.stats_for(name.clone()),
@@ -135,6 +138,12 @@ impl DiskStore {
 
     pub(super) fn is_behind(&self) -> bool {
         self.queued_bytes.load(Relaxed) > self.settings.load().fill_memory / 2
+    }
+
+    pub(super) fn can_keep_unread_bytes(&self) -> bool {
+        self.write_breaker.is_closed()
+            && self.read_breaker.is_closed()
+            && self.unread_bytes.load(Relaxed) < self.settings.load().capacity / 2
     }
 
     /// Returns `true` if responses should pause, because the writer is behind but still makes progress.

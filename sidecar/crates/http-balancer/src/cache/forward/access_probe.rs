@@ -22,7 +22,10 @@ use crate::{
         trust::{ServerId, Verdict},
     },
     metrics::BackendCounters,
-    upstream::{self, ForwardError, ResumePlan, UpstreamExchange, UpstreamRequest},
+    upstream::{
+        ForwardError, UpstreamExchange, UpstreamRequest,
+        read::{self, FetchMode, ResumePlan, Transfer},
+    },
 };
 
 /// Identifies probes to the backend's operator.
@@ -231,16 +234,15 @@ impl CacheForwarder<'_> {
         let request =
             UpstreamRequest { edits: RequestEdits { extra_lines: &extra, ..request.edits }, ..request };
         let mut response = ResponseHead::default();
-        let exchange =
-            match upstream::forward(self.upstream, self.client, None, self.upload, &request, &mut response)
-                .await
-            {
-                Ok(exchange) if exchange.backend_id() == Some(backend_id) => exchange,
-                Err(ForwardError::Rejected(rejection)) if rejection.is_backend_failure() => {
-                    return Err(ProbeError::BackendFailed);
-                }
-                _ => return Err(ProbeError::Interrupted),
-            };
+        let transfer =
+            Transfer { client: self.client, upload: self.upload, request, response: &mut response };
+        let exchange = match read::fetch(self.upstream, transfer, None, FetchMode::Once).await {
+            Ok(exchange) if exchange.backend_id() == Some(backend_id) => exchange,
+            Err(ForwardError::Rejected(rejection)) if rejection.is_backend_failure() => {
+                return Err(ProbeError::BackendFailed);
+            }
+            _ => return Err(ProbeError::Interrupted),
+        };
         self.discard_body(exchange, &response).await;
         Ok(if exceeds_first_byte(&response) { 200 } else { response.status })
     }

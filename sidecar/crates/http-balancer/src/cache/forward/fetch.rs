@@ -4,7 +4,7 @@
 //! starts. Otherwise the request is forwarded unchanged, and the object is looked up in the store's index at
 //! the same time.
 
-use std::{mem, pin::pin, sync::Arc, time::SystemTime};
+use std::{mem, ops::Range, pin::pin, sync::Arc, time::SystemTime};
 
 use sidecar_http_types::message::{Method, RequestEdits, ResponseHead};
 
@@ -78,7 +78,7 @@ impl CacheForwarder<'_> {
         {
             self.client.deadlines.with_total_timeout(Box::pin(key.wait_for_credentials())).await;
         }
-        // The group may have more of a large object than this sidecar.
+        // The group may have more of an open range than this sidecar.
         let accepts_prefix = self.group.is_none();
         let mut pending = self.find_revalidatable(accepts_prefix);
         let deadlines = &self.client.deadlines;
@@ -122,13 +122,13 @@ impl CacheForwarder<'_> {
     }
 
     /// Starts reading the cached answer if the origin can confirm it. Also returns the header line that asks
-    /// for that. With `accepts_prefix`, the start of a large answer is enough.
+    /// for that. With `accepts_prefix`, the start of an open range is enough.
     fn find_revalidatable(&mut self, accepts_prefix: bool) -> Option<(PendingRead, Vec<u8>)> {
         let record = self.select_record()?;
         let condition = self.condition_for(&record)?;
         let read = self
             .start_read(&record, ReadMode::Confirmed)
-            .or_else(|| self.start_prefix_read(&record, accepts_prefix))?;
+            .or_else(|| accepts_prefix.then(|| self.start_prefix_read(&record))?)?;
         Some((read, condition))
     }
 
@@ -292,7 +292,7 @@ impl CacheForwarder<'_> {
         exchange: UpstreamExchange,
         reason: MissReason,
     ) -> UpstreamExchange {
-        let fill = self.store_response(u64::MAX);
+        let fill = self.store_response(u64::MAX, None);
         self.record_miss(reason, fill.as_ref().err().copied());
         let fill = match fill {
             Ok(fill) => fill,
@@ -303,13 +303,18 @@ impl CacheForwarder<'_> {
         };
         let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
         self.response.add_header("Cache-Status", reason.cache_status(is_stored));
-        self.plan_origin_body(exchange.with_body_tap(fill))
+        self.plan_origin_body(exchange, fill)
     }
 
     /// Applies the origin's response to the cache, and starts storing its bytes up to the object offset `end`.
-    pub(super) fn store_response(&mut self, end: u64) -> Result<Option<CacheFillTap>, MissReason> {
+    /// If the response is only a gap, `client_range` is what the client reads.
+    pub(super) fn store_response(
+        &mut self,
+        end: u64,
+        client_range: Option<&Range<u64>>,
+    ) -> Result<Option<CacheFillTap>, MissReason> {
         self.select_key_for_response();
-        let fill = self.start_fill(end);
+        let fill = self.start_fill(end, client_range);
         let is_overtaken = self.evict_if_overtaken();
         let fill = fill.map(|fill| fill.filter(|_| !is_overtaken));
         let is_filling = matches!(fill, Ok(Some(_)));
@@ -338,22 +343,26 @@ impl CacheForwarder<'_> {
     }
 
     /// Starts storing the origin's response, if it is cacheable.
-    fn start_fill(&self, end: u64) -> Result<Option<CacheFillTap>, MissReason> {
+    fn start_fill(
+        &self,
+        end: u64,
+        client_range: Option<&Range<u64>>,
+    ) -> Result<Option<CacheFillTap>, MissReason> {
         let now = SystemTime::now();
         let request = self.request();
         let policy = StoragePolicy {
             settings: &self.cache.settings.settings,
-            lengths: self.storage.storable_lengths(),
+            lengths: client_range.map_or_else(|| self.storage.storable_lengths(), |_| 0..=u64::MAX),
             stores_weak_versions: self.storage.stores_weak_versions(),
             is_public: self.is_public,
             salt: self.storage.origin.salt(),
         };
         let (version, range) =
             VersionMetadata::from_cacheable_response(request, self.response, &policy, now)?;
-        let range = self.local_part(&version, range.start..range.end.min(end));
         Ok(self.storage.start_fill(
             self.key,
-            range,
+            self.local_part(&version, range.start..range.end.min(end)),
+            client_range.unwrap_or(&range),
             self.is_public,
             self.response.status == 206,
             |previous| {

@@ -8,12 +8,13 @@
 mod access_probe;
 mod fetch;
 mod group;
-mod large;
 mod partial;
+mod remote_stripes;
 mod serve;
 mod write;
 
 use std::{
+    net::SocketAddr,
     rc::Rc,
     sync::Arc,
     time::{Duration, Instant},
@@ -34,10 +35,13 @@ use crate::{
     downstream::Downstream,
     metrics::CacheResult,
     stream::RequestUpload,
-    upstream::{self, ForwardError, PinnedConnection, Upstream, UpstreamExchange, UpstreamRequest},
+    upstream::{
+        ForwardError, PinnedConnection, Upstream, UpstreamExchange, UpstreamRequest,
+        read::{self, FetchMode, Transfer},
+    },
 };
 
-/// Like [`upstream::forward`], but serves responses from the cache when allowed.
+/// Like [`crate::upstream::forward`], but serves responses from the cache when allowed.
 pub(crate) async fn forward(
     upstream: &Rc<Upstream>,
     client: &mut Downstream,
@@ -57,6 +61,7 @@ pub(crate) async fn forward(
         cache,
         group,
         striped_read: request.striped_read,
+        first_member: None,
         storage: &cache.storage,
         primary_key: request.key,
         key: request.key,
@@ -86,13 +91,24 @@ pub(crate) async fn forward(
         }
         None => Box::pin(forwarder.fetch(request.action)).await?,
     };
+    if let Some(read) = forwarder.striped_read {
+        forwarder.record_authorized_read(read, &mut exchange);
+    }
+    if let Some(plan) = exchange.plan_mut() {
+        if forwarder.group.is_none() {
+            forwarder.announce_boundary(plan, request.can_pause);
+        } else if !Box::pin(forwarder.continue_in_group(plan)).await? {
+            // The client has no byte yet, so one response from the origin can still replace the stripes.
+            drop(exchange);
+            forwarder.group = None;
+            forwarder.striped_read = None;
+            exchange = Box::pin(forwarder.fetch(request.action)).await?;
+        }
+    }
     if request.grant_lifetime.is_some() && !forwarder.admit_version() {
         exchange.record_status(forwarder.response.status);
         exchange.report_completion();
         return Err(ForwardError::Rejected(Rejection::object_changed()));
-    }
-    if let Some(read) = forwarder.striped_read {
-        forwarder.finish_striped_read(read, &mut exchange);
     }
     Ok(exchange)
 }
@@ -108,6 +124,8 @@ struct CacheForwarder<'a> {
     /// `None` for a read that comes from the group, so that it is never passed on again.
     group: Option<Rc<GroupClient>>,
     striped_read: Option<StripedRead>,
+    /// The other member that has answered the read.
+    first_member: Option<SocketAddr>,
     storage: &'a Arc<Storage>,
     /// The key of the request's URL, under which its first `Vary` variant is stored.
     primary_key: CacheKey,
@@ -222,15 +240,13 @@ impl<'a> CacheForwarder<'a> {
     ) -> Result<UpstreamExchange, ForwardError> {
         let started_at = Instant::now();
         let pinned = self.pinned_connection.take();
-        let exchange = upstream::forward(
-            self.upstream,
-            self.client,
-            pinned,
-            self.upload,
-            &upstream_request,
-            self.response,
-        )
-        .await?;
+        let transfer = Transfer {
+            client: self.client,
+            upload: self.upload,
+            request: upstream_request,
+            response: self.response,
+        };
+        let exchange = read::fetch(self.upstream, transfer, pinned, FetchMode::Once).await?;
         self.storage.latency.record_origin_response(started_at.elapsed());
         self.has_origin_responded = true;
         if self.grant_lifetime.is_some() && self.request().method != Method::Other {

@@ -1,15 +1,15 @@
-//! Serves reads of which only some bytes are cached. The origin answers a request with the client's credentials
+//! Starts reads of which the cache does not have all bytes. The origin answers a request with the client's credentials
 //! before any of them is sent.
 //!
-//! - If the range can be changed, only the gaps are requested.
+//! - If the range can be changed, only the gaps are requested, and all of them before the response begins.
 //! - If it is signed, it is revalidated like a hit, and the gaps are requested with the fill key.
-//! - Without that key, the request is forwarded, and the response is closed once the rest is cached.
-//! - An open-ended read with a long cached start is revalidated like a hit. Its first gap is requested only when
-//!   the client gets there, because Hadoop hangs up at the end of its split. So is a
-//!   [large](super::large) read, whose gaps other clients may be downloading.
+//! - Otherwise the request is forwarded, and the response is closed once the rest is cached.
+//! - An open range that starts with cached bytes is revalidated like a hit. Its gap is requested only when the client
+//!   gets there, because such clients usually hang up.
 
-use std::{ops::Range, sync::Arc};
+use std::{ops::Range, rc::Rc, sync::Arc};
 
+use futures::future::join_all;
 use sidecar_http_types::message::ResponseHead;
 
 use super::{CacheForwarder, serve::PendingRead};
@@ -18,18 +18,18 @@ use crate::{
         compose::{self, CachedResponseParts},
         reason::MissReason,
         record::ObjectRecord,
-        storage::{CacheFillTap, ReadMode},
+        request::RequestedRange,
+        storage::{CacheFillTap, ReadMode, StoredSpans},
     },
     metrics::CacheResult,
-    upstream::{BodyPlan, ForwardError, ResumePlan, UpstreamExchange, body_range},
+    upstream::{
+        ForwardError, UpstreamExchange,
+        read::{
+            BackgroundClient, BodyPlan, MIN_SPAN_BYTES, OpenResponse, Pause, ResumePlan, SpanKind, body_range,
+        },
+    },
 };
 
-/// Minimum size for abandoning the origin's whole body and reading it from the cache instead. Doing so closes
-/// the backend connection.
-const MIN_BYTES_TO_PREFER_CACHED_BODY: u64 = 4 << 20;
-const MIN_OPEN_ENDED_PREFIX_BYTES: u64 = 8 << 20;
-/// Hadoop, which always sends `If-Match`, also hangs up after a single column of a Parquet file.
-const MIN_HADOOP_PREFIX_BYTES: u64 = 128 << 10;
 /// A client with a signed range that does reach the gap gets nothing while the prefix is downloaded again. This
 /// limit keeps that pause below common read timeouts.
 const MAX_SIGNED_PREFIX_BYTES: u64 = 1 << 30;
@@ -40,49 +40,78 @@ const MIN_FILL_KEY_SAVING_BYTES: u64 = 128 << 10;
 /// Statuses that answer only the request for a part, and not the client's own.
 pub(super) const PART_ONLY_STATUSES: [u16; 5] = [206, 400, 412, 416, 501];
 
-type Plan = BodyPlan<UpstreamExchange>;
-
 impl CacheForwarder<'_> {
-    /// Requests the first gap. Unless the fill key signs it, its response also authorizes the read. Returns `None`
+    /// Requests the gaps. Unless the fill key signs them, the first response also authorizes the read. Returns `None`
     /// if the request must be forwarded unchanged.
     pub(super) async fn fetch_gaps(&mut self) -> Result<Option<UpstreamExchange>, ForwardError> {
-        let Some(record) = self.select_record() else { return Ok(None) };
-        let resume = self.fill_plan(&record).filter(|resume| !resume.is_range_signed);
-        let Some((mut plan, gap)) = resume.and_then(|resume| self.plan_first_gap(&record, resume)) else {
+        let Some(record) = self.select_record().filter(|record| !self.is_open_range(record)) else {
             return Ok(None);
         };
+        let Some(resume) = self.fill_plan(&record).filter(|resume| !resume.is_range_signed) else {
+            return Ok(None);
+        };
+        let (plan, spans) = self.plan_body(&record, resume.clone());
+        let gaps = plan.planner.gaps(&*spans);
+        let Some(first) = gaps.first() else { return Ok(None) };
         let mut authorization = None;
-        if plan.resume.uses_fill_key() {
-            let range = &plan.resume.range;
-            let is_worthwhile =
-                (gap.start - range.start) + (range.end - gap.end) >= MIN_FILL_KEY_SAVING_BYTES;
+        if resume.uses_fill_key() {
+            let missing: u64 = gaps.iter().map(|gap| gap.end - gap.start).sum();
+            let is_worthwhile = resume.range.end - resume.range.start - missing >= MIN_FILL_KEY_SAVING_BYTES;
             let Some(condition) = self.condition_for(&record).filter(|_| is_worthwhile) else {
                 return Ok(None);
             };
             match self.confirm(&record, &condition, None).await? {
                 Ok(update) => authorization = Some(update),
-                Err(unconfirmed) => {
-                    drop(plan);
-                    return self.handle_unconfirmed(unconfirmed).await.map(Some);
-                }
+                Err(unconfirmed) => return self.handle_unconfirmed(unconfirmed).await.map(Some),
             }
         }
-        let request = plan.resume.request_for(&gap, self.upstream_request);
+        let request = resume.request_for(first, self.upstream_request);
         let exchange = self.send(request.as_upstream_request()).await?;
-        if plan.resume.match_part(self.response, &gap).is_some()
-            && !record.version.is_outdated_by(self.response)
+        if resume.match_part(self.response, first).is_some() && !record.version.is_outdated_by(self.response)
         {
-            let (exchange, cache_status) = self.start_plan(plan, gap, exchange, self.response.keep_alive);
+            let Some((exchange, is_stored)) = self.open_gaps(plan, &spans, &gaps, exchange).await else {
+                return Ok(None);
+            };
+            self.record_miss(MissReason::PartlyCached, None);
+            let cache_status = compose::partial_hit_status(is_stored);
             return Ok(self.widen_response(&record, authorization, cache_status).map(|()| exchange));
         }
         // Usually the object has changed, and its next response replaces it.
         if authorization.is_some() || PART_ONLY_STATUSES.contains(&self.response.status) {
-            plan.resume.drop_rejected_fill_key(self.request(), self.response.status);
+            resume.is_fill_key_rejected(self.request(), self.response.status);
             exchange.record_status(self.response.status);
             exchange.report_completion();
             return Ok(None);
         }
         Ok(Some(self.forward_and_store(exchange, MissReason::PartlyCached)))
+    }
+
+    /// Requests the gaps after the `first`. Returns the whole body and whether the gaps are being stored, or `None` if
+    /// the origin does not accept all of them.
+    async fn open_gaps(
+        &mut self,
+        mut plan: BodyPlan,
+        spans: &StoredSpans,
+        gaps: &[Range<u64>],
+        first: UpstreamExchange,
+    ) -> Option<(UpstreamExchange, bool)> {
+        first.record_status(self.response.status);
+        let background = BackgroundClient::new(self.upstream, self.upstream_request, self.client);
+        let requests = join_all(gaps[1..].iter().map(|gap| background.request_part(&plan.resume, gap)));
+        let answers = self.client.deadlines.with_total_timeout(requests).await?;
+        let others: Vec<_> = answers.into_iter().map(Result::ok).collect::<Option<_>>()?;
+        let fill = self.store_response(gaps[0].end, Some(&plan.resume.range)).unwrap_or_default();
+        let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
+        fill.iter().for_each(|fill| spans.adopt(fill));
+        plan.add_response(OpenResponse::new(
+            first.with_body_tap(fill),
+            gaps[0].clone(),
+            self.response.keep_alive,
+        ));
+        for (response, head) in others {
+            plan.add_stored_response(response, &head);
+        }
+        Some((UpstreamExchange::from_plan(plan, &self.cache.counters), is_stored))
     }
 
     /// Replaces the head of a gap's response with the one for the client's whole range. If the client got its own
@@ -121,7 +150,7 @@ impl CacheForwarder<'_> {
             && record.version.is_confirmed_by(self.response)
         {
             self.record_part();
-            if range.end - range.start >= MIN_BYTES_TO_PREFER_CACHED_BODY
+            if range.end - range.start >= MIN_SPAN_BYTES
                 && let Some(read) = self
                     .start_read(&record, ReadMode::Confirmed)
                     .filter(|read| read.answer.body_range(size) == range)
@@ -134,43 +163,102 @@ impl CacheForwarder<'_> {
                 self.record_hit(CacheResult::Hit);
                 return exchange;
             }
-            let resume =
-                self.resume_plan(&record).filter(|resume| resume.is_range_signed && resume.range == range);
-            if let Some((plan, gap)) = resume.and_then(|resume| self.plan_first_gap(&record, resume)) {
-                let (exchange, cache_status) = self.start_plan(plan, gap, origin, false);
-                self.response.add_header("Cache-Status", cache_status);
-                return exchange;
+            let draft = self.origin_resume_plan(&origin).map(|resume| self.plan_body(&record, resume));
+            if let Some(tail) = draft.as_ref().and_then(|(plan, spans)| plan.planner.stored_tail(&**spans)) {
+                let fill = self.store_response(tail, None).unwrap_or_default();
+                let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
+                self.response.add_header("Cache-Status", compose::partial_hit_status(is_stored));
+                self.record_miss(MissReason::PartlyCached, None);
+                return self.plan_origin_body(origin, fill);
             }
         }
         self.forward_and_store(origin, reason)
     }
 
-    /// Starts reading the cached start of a range that reaches the end of the object. If the caller `accepts_blocks`,
-    /// any range will do whose rest is downloaded in blocks.
-    pub(super) fn start_prefix_read(
+    /// Plans the origin's response to the client's own request, so that cached bytes, blocks or stripes can take its
+    /// place, and other readers can follow it.
+    pub(super) fn plan_origin_body(
         &self,
-        record: &Arc<ObjectRecord>,
-        accepts_blocks: bool,
-    ) -> Option<PendingRead> {
-        let resume = self.fill_plan(record)?;
-        let answer = self.evaluate(record)?;
-        let is_open_ended = answer.is_open_ended(record.version.size);
-        let read_ahead = self.read_ahead_limits(record, &resume).filter(|_| accepts_blocks);
-        if !is_open_ended && read_ahead.is_none() {
+        origin: UpstreamExchange,
+        fill: Option<CacheFillTap>,
+    ) -> UpstreamExchange {
+        let planned = self
+            .origin_resume_plan(&origin)
+            .and_then(|resume| Some((resume, self.confirmed_record(self.response)?)));
+        let Some((resume, record)) = planned else { return origin.with_body_tap(fill) };
+        let range = resume.range.clone();
+        let (mut plan, spans) = self.plan_body(&record, resume);
+        fill.iter().for_each(|fill| spans.adopt(fill));
+        origin.record_status(self.response.status);
+        plan.add_response(OpenResponse::new(origin.with_body_tap(fill), range, self.response.keep_alive));
+        UpstreamExchange::from_plan(plan, &self.cache.counters)
+    }
+
+    /// Returns how to request parts of the origin's response, unless it has already arrived or cannot be split.
+    fn origin_resume_plan(&self, origin: &UpstreamExchange) -> Option<ResumePlan> {
+        let request = self.request();
+        let (range, _) = body_range(self.response)?;
+        let is_pending = (origin.connection.stream.input().len() as u64) < range.end - range.start;
+        let ignores_range = self.response.status == 200 && request.fields.get("range").is_some();
+        if !is_pending || ignores_range || origin.connection.is_pinned {
             return None;
         }
-        let prefix =
-            self.storage.cached_prefix(record, &self.local_part(&record.version, resume.range.clone()))?;
-        let max_bytes = if resume.is_range_signed { MAX_SIGNED_PREFIX_BYTES } else { u64::MAX };
-        let has_if_match = self.request().fields.get("if-match").is_some();
-        let min_bytes = if has_if_match { MIN_HADOOP_PREFIX_BYTES } else { MIN_OPEN_ENDED_PREFIX_BYTES };
-        let is_useful = is_open_ended && (min_bytes..=max_bytes).contains(&(prefix.end - prefix.start))
-            || read_ahead.is_some_and(|limits| limits.start <= prefix.end);
-        if !is_useful || self.are_all_backends_distrusted() {
+        let resume = ResumePlan::for_response(request, self.response)?
+            .with_signers(self.upstream, &self.upstream_request);
+        Some(resume.with_fill_key(self.cache.fill_key.as_ref(), request))
+    }
+
+    /// Creates the plan for a body of this version, and returns it with its view of the cache.
+    pub(super) fn plan_body(
+        &self,
+        record: &Arc<ObjectRecord>,
+        resume: ResumePlan,
+    ) -> (BodyPlan, Rc<StoredSpans>) {
+        let local = self.local_part(&record.version, resume.range.clone());
+        let spans = Rc::new(StoredSpans::new(self.storage, record, &self.cache.counters, local.clone()));
+        let mut plan = BodyPlan::new(resume, local.start);
+        plan.cache = Some(Rc::clone(&spans) as _);
+        plan.planner.local_end = local.end;
+        plan.planner.read_start -= self.striped_read.map_or(0, |read| read.sent_bytes.min(local.start));
+        if local.end < plan.resume.range.end {
+            plan.planner.boundary = local.end;
+            plan.pause = Pause::Close;
+        }
+        if self
+            .storage
+            .max_parallel_fill_bytes()
+            .is_some_and(|max_bytes| local.end - local.start <= max_bytes)
+        {
+            plan.planner.allow_blocks(record.version.size);
+        }
+        (plan, spans)
+    }
+
+    /// Returns `true` if the client leaves open how much it will read. It then asks for `bytes=N-`, or for the rest of
+    /// a version whose size and ETag it knows.
+    fn is_open_range(&self, record: &ObjectRecord) -> bool {
+        let fields = &self.request().fields;
+        match fields.get("range").and_then(RequestedRange::parse).filter(|_| self.striped_read.is_none()) {
+            Some(RequestedRange::FirstToLast(_, None)) => true,
+            Some(RequestedRange::FirstToLast(_, Some(last))) => {
+                last >= record.version.size.saturating_sub(1) && fields.get("if-match").is_some()
+            }
+            _ => false,
+        }
+    }
+
+    /// Starts reading the cached start of an open range.
+    pub(super) fn start_prefix_read(&self, record: &Arc<ObjectRecord>) -> Option<PendingRead> {
+        if !self.is_open_range(record) || self.are_all_backends_distrusted() {
+            return None;
+        }
+        let resume = self.fill_plan(record)?;
+        let prefix = self.storage.cached_prefix(record, &resume.range, SpanKind::Shared)?;
+        if resume.is_range_signed && prefix.end - prefix.start > MAX_SIGNED_PREFIX_BYTES {
             return None;
         }
         let body = self.storage.start_read(record, prefix, ReadMode::Confirmed, true)?;
-        Some(PendingRead { record: Arc::clone(record), answer, body })
+        Some(PendingRead { record: Arc::clone(record), answer: self.evaluate(record)?, body })
     }
 
     /// Returns how to request parts of the cached version, if it answers the request.
@@ -187,28 +275,5 @@ impl CacheForwarder<'_> {
     /// Like [`Self::resume_plan`], for the gaps that follow a revalidation.
     pub(super) fn fill_plan(&self, record: &ObjectRecord) -> Option<ResumePlan> {
         Some(self.resume_plan(record)?.with_fill_key(self.cache.fill_key.as_ref(), self.request()))
-    }
-
-    fn plan_first_gap(&self, record: &Arc<ObjectRecord>, resume: ResumePlan) -> Option<(Plan, Range<u64>)> {
-        let start = resume.range.start;
-        let mut plan = self.plan_body(record, resume, start);
-        let gap = plan.first_gap()?;
-        Some((plan, gap))
-    }
-
-    /// Starts storing the first gap, which `origin` delivers. Returns the whole body and its `Cache-Status`.
-    fn start_plan(
-        &mut self,
-        mut plan: Plan,
-        gap: Range<u64>,
-        origin: UpstreamExchange,
-        is_reusable: bool,
-    ) -> (UpstreamExchange, &'static str) {
-        let fill = self.store_response(gap.end).unwrap_or_default();
-        let cache_status = compose::partial_hit_status(fill.as_ref().is_some_and(CacheFillTap::is_storing));
-        origin.record_status(self.response.status);
-        plan.open_first_gap(origin.with_body_tap(fill), is_reusable);
-        self.record_miss(MissReason::PartlyCached, None);
-        (UpstreamExchange::from_plan(plan, &self.cache.counters), cache_status)
     }
 }

@@ -17,13 +17,12 @@ use crate::{
         compose::{self, CachedResponseParts},
         grants::{GrantTicket, ValidGrant},
         key,
-        reason::MissReason,
         record::ObjectRecord,
         storage::{BodyRead, ReadMode},
     },
     metrics::CacheResult,
     stream::CachedBodyStream,
-    upstream::{UpstreamExchange, can_use_if_match},
+    upstream::{UpstreamExchange, read::can_use_if_match},
 };
 
 /// A read that is started before it is known whether the cached response may be served.
@@ -198,8 +197,6 @@ impl CacheForwarder<'_> {
         let PendingRead { record, answer, body } = pending;
         let is_partial =
             body.range != self.local_part(&record.version, answer.body_range(record.version.size));
-        // The client of an open-ended range often hangs up before the first gap.
-        let reaches_gap = is_partial && !answer.is_open_ended(record.version.size);
         let exchange = self.open_answer(&record, &answer, body).await?;
         let (revalidation_headers, age, cache_status, result) = match reason {
             ServeReason::Revalidated(update) if is_partial => {
@@ -232,10 +229,7 @@ impl CacheForwarder<'_> {
                 }
             }
         }
-        match reaches_gap {
-            true => self.record_miss(MissReason::PartlyCached, None),
-            false => self.record_hit(result),
-        }
+        self.record_hit(result);
         Some(exchange)
     }
 
@@ -247,21 +241,20 @@ impl CacheForwarder<'_> {
         read: BodyRead,
     ) -> Option<UpstreamExchange> {
         let cached = read.range.clone();
+        let needs_fill = read.needs_fill();
         let opened = pin!(self.storage.open_body(&self.key, record, read));
         let (body, fill) = self.client.deadlines.with_total_timeout(opened).await??;
         let exchange = UpstreamExchange::from_cache(body, &self.cache.counters).with_body_tap(fill);
         let is_complete = cached == answer.body_range(record.version.size);
-        if is_complete && !self.may_split(cached.end - cached.start) {
+        if is_complete && !needs_fill {
             return Some(exchange);
         }
-        // A large read may be following a download that ends early.
         let resume =
             if self.has_origin_responded { self.fill_plan(record) } else { self.resume_plan(record) };
-        let plan = resume.map(|resume| self.plan_body(record, resume, cached.start));
-        let Some(mut plan) = plan.filter(|plan| !is_complete || plan.may_split()) else {
-            return is_complete.then_some(exchange);
-        };
-        plan.push_open(cached.end, exchange, false);
+        let Some(resume) = resume else { return is_complete.then_some(exchange) };
+        let (mut plan, _) = self.plan_body(record, resume);
+        plan.planner.boundary = cached.end;
+        plan.first_span = Some((exchange, cached.end));
         Some(UpstreamExchange::from_plan(plan, &self.cache.counters))
     }
 }

@@ -28,9 +28,13 @@ use tokio::{
 use super::{
     CacheGroup,
     members::{Availability, Member},
-    protocol::{Lookup, MemberError, Reply, parse_disk_id},
+    protocol::{EtagDigest, Lookup, MemberError, Reply, parse_disk_id},
 };
-use crate::{stream::BufferedStream, upstream::RemoteCache};
+use crate::{
+    cache::{CacheRequest, request::RequestedRange, stripes::parse_vouchers},
+    stream::BufferedStream,
+    upstream::RemoteCache,
+};
 
 /// How many more members are asked for bytes that their owner lacks. Bytes never move, so this keeps them in use
 /// while the group grows to several times its size.
@@ -79,12 +83,13 @@ impl GroupClient {
         Some((member, stream))
     }
 
-    /// Returns the first member that has the bytes, or else the first that is willing to store them.
+    /// Returns the first member that has the bytes, or else the first that is willing to store them. Also returns the
+    /// version if that member has stored all of them.
     pub(in crate::cache) async fn find_holder(
         self: &Rc<Self>,
         lookup: Lookup,
         stripe_bytes: u64,
-    ) -> Option<Arc<Member>> {
+    ) -> Option<(Arc<Member>, Option<EtagDigest>)> {
         self.group.members.wait_until_joined().await;
         self.identify_members().await;
         let mut ranked = self.group.members.rank(lookup.placement_hash());
@@ -97,13 +102,30 @@ impl GroupClient {
             let replies = join_all(members.iter().map(|member| self.ask(member, lookup))).await;
             for (member, reply) in members.into_iter().zip(replies) {
                 match reply {
-                    Some(Reply::Held) => return Some(member),
-                    Some(Reply::NotHeld) => willing = willing.or(Some(member)),
+                    Some(Reply::Held(complete)) => return Some((member, complete)),
+                    Some(Reply::NotHeld) => willing = willing.or(Some((member, None))),
                     _ => {}
                 }
             }
         }
         willing
+    }
+
+    /// Asks the members that a later stripe's request names whether the origin has authorized its read.
+    pub(crate) async fn ask_vouchers(self: &Rc<Self>, classified: &CacheRequest, request: &RequestHead) {
+        let Some(read) = classified.striped_read else { return };
+        let authorized_reads = &self.group.cache.authorized_reads;
+        let lookup = Lookup { key: classified.key, range: RequestedRange::Full, read: Some(read.id) };
+        let members = self.group.members.current();
+        for address in parse_vouchers(request) {
+            if authorized_reads.find(read.id, lookup.key).is_none()
+                && let Some(member) =
+                    members.iter().find(|member| member.address == address && self.is_usable(member))
+                && let Some(Reply::Authorized(version)) = self.ask(member, lookup).await
+            {
+                authorized_reads.record(read.id, lookup.key, version);
+            }
+        }
     }
 
     /// Asks new members for the IDs of their disks, so that they keep their rank when their address changes.

@@ -54,7 +54,7 @@ struct Snapshot {
 
 #[derive(Debug)]
 pub(in crate::cache) struct Member {
-    pub(super) address: SocketAddr,
+    pub(in crate::cache) address: SocketAddr,
     pod_uid: Option<Arc<str>>,
     /// Whether the member is this sidecar.
     pub(in crate::cache) is_local: bool,

@@ -2,12 +2,14 @@
 //! the origin still authorizes it. There is no shared index and no invalidation: members that disagree about where
 //! bytes belong only cause a second download. A sidecar without a disk is a reader, which only asks the members.
 
+mod authorized_reads;
 mod client;
 mod members;
 mod protocol;
 mod tls;
 
 use std::{
+    net::SocketAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -20,18 +22,23 @@ use sidecar_http_types::message::RequestHead;
 use sidecar_net::{limits::LogThrottle, tls::TlsStore};
 use sidecar_s3_cache::CacheKey;
 
+pub(super) use self::{
+    authorized_reads::AuthorizedReads,
+    client::MemberResponse,
+    members::Member,
+    protocol::{EtagDigest, GROUP_HEADER, MAX_AGE_HEADER},
+};
 pub(crate) use self::{
     client::GroupClient,
-    protocol::{GROUP_HEADER, Lookup, MAX_AGE_HEADER, MemberError, Reply},
+    protocol::{Lookup, MEMBER_HEADERS, MemberError, Reply},
 };
-pub(super) use self::{client::MemberResponse, members::Member};
 use self::{members::MemberList, protocol::GroupId, tls::GroupTls};
 use super::{
     CacheRequest, HttpCacheLayer, degraded,
     request::CacheAction,
-    stripes::{self, StripedRead},
+    stripes::{self, PAUSE_HEADER, ReadId, StripedRead, parse_header},
 };
-use crate::context::RequestContext;
+use crate::{context::RequestContext, upstream::read::SpanKind};
 
 /// A member holds a longer range if it has this much of its start. With less, the bytes that a client reads ahead
 /// would draw the next stripe to the same member.
@@ -87,8 +94,16 @@ impl CacheGroup {
         self.cache.storage.disk_id()
     }
 
-    /// Returns whether this sidecar has the bytes, or is downloading them.
-    pub(crate) async fn answer(&self, Lookup { key, range }: Lookup) -> Reply {
+    /// Returns this sidecar's address among the members.
+    pub(super) fn local_address(&self) -> Option<SocketAddr> {
+        self.members.current().iter().find(|member| member.is_local).map(|member| member.address)
+    }
+
+    /// Returns whether this sidecar has the bytes or is downloading them, or whether it can vouch for a read.
+    pub(crate) async fn answer(&self, Lookup { key, range, read }: Lookup) -> Reply {
+        if let Some(id) = read {
+            return self.cache.authorized_reads.find(id, key).map_or(Reply::NotHeld, Reply::Authorized);
+        }
         let storage = &self.cache.storage;
         if !storage.has_working_disk() {
             return Reply::Declined;
@@ -99,10 +114,12 @@ impl CacheGroup {
         let held = storage.object_record(&key).and_then(|record| {
             let range = range.resolve(record.version.size)?;
             let start = range.start..range.end.min(range.start + HELD_PREFIX_BYTES);
-            storage.cached_prefix(&record, &start).filter(|cached| *cached == start)
+            storage.cached_prefix(&record, &start, SpanKind::Shared).filter(|cached| *cached == start)?;
+            let is_complete = storage.cached_prefix(&record, &range, SpanKind::Stored) == Some(range);
+            Some(record.version.etag.as_deref().filter(|_| is_complete).map(EtagDigest::new))
         });
         match held {
-            Some(_) => Reply::Held,
+            Some(complete) => Reply::Held(complete),
             None if storage.has_writable_disk() => Reply::NotHeld,
             None => Reply::Declined,
         }
@@ -111,10 +128,14 @@ impl CacheGroup {
     /// Returns `None` for anything but a read that members may pass to each other.
     pub(crate) fn classify(&self, request: &RequestHead, context: &RequestContext) -> Option<CacheRequest> {
         let mut classified = self.cache.classify(request, request.uses_connection_auth, context)?;
-        let max_age =
-            request.fields.get(MAX_AGE_HEADER).and_then(|value| str::from_utf8(value).ok()?.parse().ok());
+        let max_age = parse_header(&request.fields, MAX_AGE_HEADER);
         classified.grant_lifetime = classified.grant_lifetime.min(max_age.map(Duration::from_millis));
-        classified.striped_read = StripedRead::parse_id(request).map(|id| self.striped_read(id));
+        classified.striped_read =
+            StripedRead::parse_id(request).map(|id| match request.fields.get("range") {
+                Some(_) => StripedRead::for_later_stripe(id, request),
+                None => self.striped_read(id),
+            });
+        classified.can_pause = request.fields.get(PAUSE_HEADER).is_some();
         (matches!(classified.action, CacheAction::Read(_) | CacheAction::ReadPart(_))
             && !classified.is_public)
             .then_some(classified)
@@ -124,7 +145,7 @@ impl CacheGroup {
         StripedRead::random_id().map(|id| self.striped_read(id))
     }
 
-    fn striped_read(&self, id: [u8; 16]) -> StripedRead {
+    fn striped_read(&self, id: ReadId) -> StripedRead {
         StripedRead::new(id, self.max_fill_bytes(), self.members.current().len())
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Every request has [`GROUP_HEADER`] with the group's ID. A GET is a client's read. `OPTIONS /KEY` with an optional
 //! `Range` is a [`Lookup`], which carries no credentials. A response with that header is a [`Reply`]. It
-//! names the member's disk in [`DISK_HEADER`], unless the disk ends with its pod.
+//! names the member's disk in [`DISK_HEADER`], unless the disk ends with its pod. A member ignores headers that it does
+//! not know, so older ones never claim to have a [complete](Reply::Held) range or to [vouch](Reply::Authorized).
 
 use std::io;
 
@@ -15,12 +16,23 @@ use sidecar_http_types::{
 };
 use sidecar_s3_cache::CacheKey;
 
-use crate::cache::{request::RequestedRange, stripes::STRIPE_BYTES};
+use crate::cache::{
+    request::RequestedRange,
+    stripes::{
+        PAUSE_HEADER, PROGRESS_HEADER, READ_HEADER, ReadId, STRIPE_BYTES, STRIPE_HEADER, StripedRead,
+        VOUCHER_HEADER, parse_header, read_header_line,
+    },
+};
 
 pub(crate) const GROUP_HEADER: &str = "sidecar-cache-group";
 /// The sender's own `revalidateAfter` for a read, in milliseconds. Without it, a member revalidates the read.
 pub(crate) const MAX_AGE_HEADER: &str = "sidecar-cache-max-age";
 const DISK_HEADER: &str = "sidecar-cache-disk";
+/// The [`EtagDigest`] in a reply.
+const VERSION_HEADER: &str = "sidecar-cache-version";
+/// The request headers that are meant for a member, and never for the origin.
+pub(crate) const MEMBER_HEADERS: [&str; 7] =
+    [GROUP_HEADER, MAX_AGE_HEADER, PAUSE_HEADER, PROGRESS_HEADER, READ_HEADER, STRIPE_HEADER, VOUCHER_HEADER];
 
 /// Keeps a read from reaching a member that would send it to another origin.
 #[derive(Debug)]
@@ -35,12 +47,21 @@ pub(crate) struct GroupId {
 pub(crate) struct Lookup {
     pub(in crate::cache) key: CacheKey,
     pub(in crate::cache) range: RequestedRange,
+    /// If set, it asks instead whether the origin has authorized this read.
+    pub(in crate::cache) read: Option<ReadId>,
 }
+
+/// Identifies the bytes of an object version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct EtagDigest([u8; 16]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reply {
-    Held,
+    /// The member has the start of the range, or is downloading it. If it has stored all of it, it names the version.
+    Held(Option<EtagDigest>),
     NotHeld,
+    /// The origin has let the read have this version.
+    Authorized(EtagDigest),
     /// The member is overloaded or leaving, or lacks a disk or a backend.
     Declined,
     OtherGroup,
@@ -102,9 +123,23 @@ impl GroupId {
     }
 }
 
+impl EtagDigest {
+    pub(in crate::cache) fn new(etag: &[u8]) -> Self {
+        Self(Sha256::digest(etag).first_chunk().copied().unwrap_or_default())
+    }
+}
+
 impl Lookup {
     /// A lookup of nothing, whose reply shows that a member is alive.
-    pub(super) const PING: Self = Self { key: CacheKey([0; 32]), range: RequestedRange::Full };
+    pub(super) const PING: Self = Self::new(CacheKey([0; 32]), RequestedRange::Full);
+
+    pub(in crate::cache) const fn new(key: CacheKey, range: RequestedRange) -> Self {
+        Self { key, range, read: None }
+    }
+
+    pub(crate) fn asks_for_authorization(self) -> bool {
+        self.read.is_some()
+    }
 
     pub(super) fn serialize(self, group: &GroupId) -> String {
         let range = match self.range {
@@ -114,8 +149,9 @@ impl Lookup {
             RequestedRange::Suffix(count) => format!("Range: bytes=-{count}\r\n"),
         };
         format!(
-            "OPTIONS /{} HTTP/1.1\r\nHost: group\r\n{range}{}\r\n",
+            "OPTIONS /{} HTTP/1.1\r\nHost: group\r\n{range}{}{}\r\n",
             hex::encode(self.key.0),
+            self.read.map(read_header_line).unwrap_or_default(),
             group.header_line()
         )
     }
@@ -125,7 +161,7 @@ impl Lookup {
         let path = request.path().strip_prefix(b"/").filter(|_| request.method == Method::Options)?;
         hex::decode_to_slice(path, &mut key.0).ok()?;
         let range = request.fields.get("range").map_or(Some(RequestedRange::Full), RequestedRange::parse)?;
-        Some(Self { key, range })
+        Some(Self { key, range, read: StripedRead::parse_id(request) })
     }
 
     /// Returns how many owners to skip, so that the shorter stripes of small disks go to different members.
@@ -149,7 +185,8 @@ impl Lookup {
 impl Reply {
     fn name(self) -> &'static str {
         match self {
-            Self::Held => "held",
+            Self::Held(_) => "held",
+            Self::Authorized(_) => "authorized",
             Self::NotHeld => "not-held",
             Self::Declined => "declined",
             Self::OtherGroup => "other-group",
@@ -158,21 +195,33 @@ impl Reply {
 
     pub(crate) fn to_local_reply(self, disk_id: Option<u64>) -> LocalReply {
         let disk_line = disk_id.map(|id| format!("{DISK_HEADER}: {id}\r\n")).unwrap_or_default();
-        let extra_headers = format!("{GROUP_HEADER}: {}\r\n{disk_line}", self.name());
+        let version_line = match self {
+            Self::Held(Some(version)) | Self::Authorized(version) => {
+                format!("{VERSION_HEADER}: {}\r\n", hex::encode(version.0))
+            }
+            _ => String::new(),
+        };
+        let extra_headers = format!("{GROUP_HEADER}: {}\r\n{disk_line}{version_line}", self.name());
         LocalReply { extra_headers, ..LocalReply::ok("text/plain", String::new()) }
     }
 
     pub(super) fn parse(response: &ResponseHead) -> Option<Self> {
         let is_empty = matches!(response.framing, Framing::None | Framing::Length(0));
         let name = response.fields.get(GROUP_HEADER).filter(|_| is_empty)?;
-        [Self::Held, Self::NotHeld, Self::Declined, Self::OtherGroup]
+        let version = response
+            .fields
+            .get(VERSION_HEADER)
+            .and_then(|value| hex::FromHex::from_hex(value).ok())
+            .map(EtagDigest);
+        [Self::Held(version), Self::NotHeld, Self::Declined, Self::OtherGroup]
             .into_iter()
+            .chain(version.map(Self::Authorized))
             .find(|reply| reply.name().as_bytes() == name)
     }
 }
 
 pub(super) fn parse_disk_id(reply: &ResponseHead) -> Option<u64> {
-    str::from_utf8(reply.fields.get(DISK_HEADER)?).ok()?.parse().ok()
+    parse_header(&reply.fields, DISK_HEADER)
 }
 
 impl From<io::Error> for MemberError {
@@ -192,7 +241,7 @@ mod tests {
     #[test]
     fn lookup_survives_round_trip_and_stripes_differ() {
         let group = GroupId::new("a", Some("b"), &[0; 32]);
-        let whole = Lookup { key: CacheKey([7; 32]), range: RequestedRange::Full };
+        let whole = Lookup { key: CacheKey([7; 32]), range: RequestedRange::Full, read: Some([3; 16]) };
         for (range, is_first_stripe) in [
             (RequestedRange::Full, true),
             (RequestedRange::Suffix(8), true),

@@ -8,7 +8,7 @@ use crate::stream::BodyTap;
 
 pub(in crate::cache) struct CacheFillTap {
     bucket: Option<Fill>,
-    disk: Option<DiskFill>,
+    pub(super) disk: Option<DiskFill>,
 }
 
 impl CacheFillTap {
@@ -53,6 +53,22 @@ impl BodyTap for CacheFillTap {
     fn on_backpressure(&mut self) {
         self.bucket.iter_mut().for_each(Fill::mark_client_stalled);
         self.disk.iter_mut().for_each(DiskFill::mark_client_stalled);
+    }
+
+    fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<usize> {
+        self.disk.as_mut().map_or(Poll::Ready(0), |fill| fill.poll_capacity(context))
+    }
+
+    fn flush(&mut self) {
+        self.disk.iter_mut().for_each(DiskFill::flush);
+    }
+
+    fn is_awaited(&self, context: &Context<'_>) -> bool {
+        self.disk.as_ref().is_some_and(|fill| fill.is_awaited(context))
+    }
+
+    fn is_followed(&self) -> bool {
+        self.disk.as_ref().is_some_and(DiskFill::is_followed)
     }
 
     fn finish(self: Box<Self>) {

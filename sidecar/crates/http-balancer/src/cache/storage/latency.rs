@@ -31,10 +31,6 @@ impl LatencyTracker {
         update_average(&self.origin_micros, latency);
     }
 
-    pub(super) fn origin_latency(&self) -> Duration {
-        Duration::from_micros(self.origin_micros.load(Relaxed).into())
-    }
-
     /// Returns how long a request may wait for the store, or `None` if it should go to the origin
     /// immediately.
     pub(super) fn max_lookup_wait(&self) -> Option<Duration> {

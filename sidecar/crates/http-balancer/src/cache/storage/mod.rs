@@ -49,7 +49,7 @@ pub(super) use self::{
 use sidecar_http_types::message::{Framing, ResponseHead};
 
 use super::{compose, reason::MissReason, record::ObjectRecord};
-use crate::stream::CachedBodyStream;
+use crate::{stream::CachedBodyStream, upstream::read::SpanKind};
 
 /// Range requests shorter than this bypass the bucket, because fetching them from the origin is as fast as
 /// revalidating them.
@@ -212,10 +212,16 @@ impl Storage {
     }
 
     /// Returns the start of `range`, as far as one tier has it.
-    pub(super) fn cached_prefix(&self, record: &ObjectRecord, range: &Range<u64>) -> Option<Range<u64>> {
-        let on_disk = self.disk_object(record).and_then(|object| object.find_span(range.clone(), |_| true));
+    pub(super) fn cached_prefix(
+        &self,
+        record: &ObjectRecord,
+        range: &Range<u64>,
+        kind: SpanKind,
+    ) -> Option<Range<u64>> {
+        let on_disk =
+            self.disk_object(record).map(|object| object.prefix(range.clone(), kind == SpanKind::Shared));
         let spans = record.object.stored_spans(range).into_iter().chain(on_disk);
-        spans.filter(|span| span.start == range.start).max_by_key(|span| span.end)
+        spans.filter(|span| span.start == range.start && !span.is_empty()).max_by_key(|span| span.end)
     }
 
     fn start_bucket_read(&self, record: &ObjectRecord, range: &Range<u64>, mode: ReadMode) -> Option<Source> {
@@ -289,11 +295,13 @@ impl Storage {
 /// Stores and evicts objects.
 impl Storage {
     /// Replaces an object's record with the result of `update`, and starts storing the parts of `range` that
-    /// each tier is missing. `is_partial` means that the response is a 206.
+    /// each tier is missing. `is_partial` means that the response is a 206. The bucket's limits apply to the
+    /// `client_range`, of which `range` may be only a gap.
     pub(super) fn start_fill(
         &self,
         key: CacheKey,
         range: Range<u64>,
+        client_range: &Range<u64>,
         is_public: bool,
         is_partial: bool,
         update: impl FnOnce(Option<&ObjectRecord>) -> Option<ObjectRecord>,
@@ -304,8 +312,7 @@ impl Storage {
         let lookup = self.pending_lookup(&key);
         let previous = self.record_in_memory(&key);
         let record = ObjectRecord { pending_lookup: lookup.clone(), ..update(previous.as_deref())? };
-        let fits_bucket =
-            record.version.is_strong && self.bucket_lengths.contains(&(range.end - range.start));
+        let fits_bucket = self.fits_bucket(&record, client_range);
         if let Some((bucket, previous)) = self.bucket().zip(previous) {
             // Evict the old version from the store explicitly if the new one will not replace it there. The
             // store's index keeps the version with the later modification time. Other sidecars could otherwise
@@ -327,6 +334,10 @@ impl Storage {
         let bucket = self.bucket().filter(|_| fits_bucket);
         let fill = bucket.and_then(|bucket| bucket.start_fill_after_lookup(lookup, &record.object, range));
         CacheFillTap::new(fill, disk_fill)
+    }
+
+    fn fits_bucket(&self, record: &ObjectRecord, client_range: &Range<u64>) -> bool {
+        record.version.is_strong && self.bucket_lengths.contains(&(client_range.end - client_range.start))
     }
 
     /// Stores new headers for a version, unless it has been evicted or replaced in the meantime.

@@ -35,6 +35,11 @@ pub(super) enum Source {
 }
 
 impl BodyRead {
+    /// Returns `true` if the read relies on another response, which is still being stored on the disk.
+    pub(in crate::cache) fn needs_fill(&self) -> bool {
+        matches!(&self.source, Source::Disk(read) if read.needs_fill())
+    }
+
     /// Advances a read from the disk until `other` completes. A read from the bucket advances by itself.
     pub(in crate::cache) async fn prefetch_during<F: Future>(&mut self, other: Pin<&mut F>) -> F::Output {
         let prefetch = async {

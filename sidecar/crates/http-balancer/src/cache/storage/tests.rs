@@ -52,7 +52,7 @@ fn fill_keeps_result_of_concurrent_lookup() {
     let storage = storage_without_tiers();
     let found = CachedObject::new(KEY, record(2).object.version().clone());
     thread::scope(|scope| {
-        storage.start_fill(KEY, 0..10, true, false, |_| {
+        storage.start_fill(KEY, 0..10, &(0..10), true, false, |_| {
             scope.spawn(|| storage.apply_index_lookup(KEY, Ok(Some(found))));
             thread::sleep(Duration::from_millis(200));
             Some(record(1))
@@ -64,7 +64,7 @@ fn fill_keeps_result_of_concurrent_lookup() {
 #[test]
 fn refresh_never_restores_replaced_or_evicted_version() {
     let storage = storage_without_tiers();
-    storage.start_fill(KEY, 0..10, true, false, |_| Some(record(2)));
+    storage.start_fill(KEY, 0..10, &(0..10), true, false, |_| Some(record(2)));
     storage.refresh(KEY, record(1));
     assert_eq!(storage.object_record(&KEY).unwrap().id(), record(2).id());
     storage.evict(KEY);

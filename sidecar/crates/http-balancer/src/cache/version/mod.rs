@@ -19,7 +19,7 @@ use super::{
     request::RequestedRange,
     vary::{self, BackendsSalt, VarySelector},
 };
-use crate::upstream::{body_range, has_amz_encoding};
+use crate::upstream::read::{body_range, has_amz_encoding};
 
 /// Objects that were modified more recently than this are not cached. `Last-Modified` has a resolution of one
 /// second, so another change within the same second could go unnoticed.

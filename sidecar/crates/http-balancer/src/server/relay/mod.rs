@@ -1,7 +1,6 @@
 //! Relays a backend's response to the client while uploading the rest of the request body.
 
 mod parts;
-mod read_ahead;
 
 use std::{
     future::poll_fn,
@@ -85,13 +84,13 @@ pub(super) async fn relay_response(
         client.stream.transport.reset_if_killed();
     }
     if let Some(plan) = exchange.take_plan() {
-        let parts = PartRelay::new(&worker.upstream, client, upload, upstream_request, response);
+        let parts = PartRelay::new(worker, client, upload, upstream_request, response);
         return Box::pin(parts.relay(*plan, inflight, close)).await;
     }
     let download =
         BodyPump::new(response.framing, &exchange.connection.stream).with_sink(framing, &client.stream);
     let mut download = download.with_tap(exchange.take_body_tap());
-    let result = transfer_bodies(client, upload, &mut download, &mut exchange, |_, _| false).await;
+    let result = transfer_bodies(client, upload, &mut download, &mut exchange, |_, _, _| false).await;
     exchange.record_body_bytes(upload, download.bytes_received());
     if exchange.is_grpc_call() {
         let status = grpc_end::final_status(&result, response, &download);
@@ -134,8 +133,8 @@ pub(super) async fn relay_response(
             }
             exchange.record_interruption(&error);
             // Resuming is rare. Box its future, so that it does not enlarge the future of every request.
-            let parts = PartRelay::new(&worker.upstream, client, upload, upstream_request, response);
-            let next = Box::pin(parts.resume(exchange, &mut download, inflight, close)).await;
+            let parts = PartRelay::new(worker, client, upload, upstream_request, response);
+            let next = Box::pin(parts.resume(exchange, &error, &mut download, inflight, close)).await;
             if let (NextAction::Abort, Some(PeerReset(reason))) = (&next, error.source_reset()) {
                 client.stream.transport.reset(reason);
             }
@@ -220,7 +219,7 @@ async fn transfer_bodies(
     upload: &mut RequestUpload,
     download: &mut BodyPump,
     exchange: &mut UpstreamExchange,
-    mut should_stop: impl FnMut(&BodyPump, &BufferedStream) -> bool,
+    mut should_stop: impl FnMut(&Context<'_>, &BodyPump, &BufferedStream) -> bool,
 ) -> Result<(), PumpError> {
     let mut transfer = BodySizeRecorder { client, upload, download };
     let mut progress = None;
@@ -251,7 +250,7 @@ async fn transfer_bodies(
         {
             return Poll::Ready(result);
         }
-        if should_stop(download, &client.stream) {
+        if should_stop(context, download, &client.stream) {
             return Poll::Ready(Ok(()));
         }
         if let Some(max_bytes) = too_large {
@@ -303,9 +302,8 @@ pub(super) async fn discard_response(
     response: &ResponseHead,
 ) -> bool {
     let download = BodyPump::new(response.framing, &exchange.connection.stream);
-    let mut download =
-        download.with_sink(Framing::UntilClose, &client.stream).with_tap(exchange.take_body_tap());
-    let result = transfer_bodies(client, upload, &mut download, &mut exchange, |_, _| false).await;
+    let mut download = download.with_sink(Framing::UntilClose, &client.stream);
+    let result = transfer_bodies(client, upload, &mut download, &mut exchange, |_, _, _| false).await;
     exchange.record_body_bytes(upload, download.bytes_received());
     if exchange.is_grpc_call() {
         exchange.record_grpc_status(grpc_end::final_status(&result, response, &download));

@@ -1,68 +1,86 @@
-//! Relays a body that comes from several sources, because it is partly cached or was interrupted. The rest of a
-//! part that fails becomes a gap. If no backend sends a gap of the same version, the response is aborted.
+//! Relays a body that comes from several sources, because it is partly cached or was interrupted. The
+//! [plan](BodyPlan) chooses the source of each byte. If no backend sends a missing part of the same version, the
+//! response is aborted.
 
-use std::{cell::RefCell, future::poll_fn, ops::Range, pin::pin, rc::Rc, task::Poll, time::Duration};
-
-use sidecar_http_types::message::{Framing, ResponseHead};
-use sidecar_net::buffer::LARGE_BUFFER_SIZE;
-use tokio::{
-    task::coop::has_budget_remaining,
-    time::{Instant, timeout},
+use std::{
+    cell::RefCell,
+    future::poll_fn,
+    mem,
+    ops::Range,
+    pin::pin,
+    rc::Rc,
+    sync::Arc,
+    task::{Context, Poll},
+    time::{Duration, Instant},
 };
 
-use super::{finish_response, flush_response, read_ahead::ReadAhead, transfer_bodies};
+use futures::{StreamExt, stream::FuturesUnordered};
+use sidecar_http_types::message::{Framing, ResponseHead};
+use sidecar_net::buffer::{LARGE_BUFFER_SIZE, SMALL_BUFFER_SIZE};
+use tokio::{task::coop::has_budget_remaining, time::timeout};
+
+use super::{finish_response, flush_response, transfer_bodies};
 use crate::{
+    cache::HttpCacheLayer,
     downstream::Downstream,
-    server::{connection::NextAction, worker::InflightRequest},
-    stream::{BodyPump, BodyTap, BufferedStream, NextOutput, PumpError, RequestUpload},
+    metrics::AbortCause,
+    server::{
+        connection::NextAction,
+        worker::{HttpWorker, InflightRequest},
+    },
+    stream::{BodyPump, BufferedStream, PumpError, RequestUpload},
     upstream::{
-        BodyPart, BodyPlan, ForwardError, PartSource, ResumeContext, ResumePlan, Transfer, Upstream,
-        UpstreamExchange, UpstreamRequest, forward,
+        Upstream, UpstreamExchange, UpstreamRequest,
+        read::{
+            BackgroundClient, BodyPlan, FetchMode, OpenResponse, PartError, Pause, ResponseId, ResumePlan,
+            SpanKind, Step, Transfer, request_part,
+        },
     },
 };
 
 /// Maximum number of times that one response is resumed after a backend has failed.
 const MAX_RESUMES: u32 = 3;
-const SEND_QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a client is checked for having read all bytes so far. The interval starts short and doubles.
+const MIN_CATCH_UP_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_CATCH_UP_INTERVAL: Duration = Duration::from_millis(32);
+/// Asks a member of the group for the rest of a paused response.
+const CONTINUE_SIGNAL: &[u8] = b"\r\n";
 
-type Plan = BodyPlan<UpstreamExchange>;
+/// The client's steps and the downloads ahead of it take turns in one task, and never borrow this across a pause.
+type Plan = RefCell<BodyPlan>;
 
 pub(super) struct PartRelay<'a> {
     upstream: &'a Rc<Upstream>,
+    /// Set if the cache has handled the request.
+    cache: Option<Arc<HttpCacheLayer>>,
     client: &'a mut Downstream,
     upload: &'a mut RequestUpload,
     request: &'a UpstreamRequest<'a>,
     response: &'a mut ResponseHead,
-    /// The tap of the current part, which continues if the part is resumed.
-    tap: Option<Box<dyn BodyTap>>,
-    read_ahead: Option<Rc<RefCell<ReadAhead<'a>>>>,
     failed_backend: Option<u64>,
     resumes: u32,
-    /// Whether the next gap is the rest of a failed part.
+    /// Whether the next request is for the rest of a source that has failed.
     is_resuming: bool,
-    has_cache_failed: bool,
 }
 
 impl<'a> PartRelay<'a> {
     pub(super) fn new(
-        upstream: &'a Rc<Upstream>,
+        worker: &'a HttpWorker,
         client: &'a mut Downstream,
         upload: &'a mut RequestUpload,
         request: &'a UpstreamRequest<'a>,
         response: &'a mut ResponseHead,
     ) -> Self {
         Self {
-            upstream,
+            upstream: &worker.upstream,
+            cache: worker.filters().cache().filter(|_| client.context.cache_result.get().is_some()).cloned(),
             client,
             upload,
             request,
             response,
-            tap: None,
-            read_ahead: None,
             failed_backend: None,
             resumes: 0,
             is_resuming: false,
-            has_cache_failed: false,
         }
     }
 
@@ -70,261 +88,353 @@ impl<'a> PartRelay<'a> {
     pub(super) async fn resume(
         mut self,
         failed: UpstreamExchange,
+        error: &PumpError,
         download: &mut BodyPump,
         inflight: InflightRequest,
         close: bool,
     ) -> NextAction {
+        if error.is_checksum_mismatch() {
+            return self.abort(AbortCause::ChecksumMismatch);
+        }
         let resume = ResumePlan::for_response(self.request.request, self.response)
             .filter(|_| !failed.connection.is_pinned && !download.awaits_trailers());
-        let Some(resume) = resume else { return self.abort() };
-        if let Err(next) = self.prepare_retry(failed) {
+        let Some(resume) = resume else { return self.abort(AbortCause::Interrupted) };
+        if let Err(next) = self.prepare_retry(&failed) {
             return next;
         }
-        self.tap = download.take_tap();
+        drop((failed, download.take_tap()));
         let offset = resume.range.start + download.bytes_sent();
-        let plan = Plan::new(resume.with_signers(self.upstream, self.request), offset);
+        let plan = BodyPlan::new(resume.with_signers(self.upstream, self.request), offset);
         self.relay(plan, inflight, close).await
     }
 
-    pub(super) async fn relay(mut self, plan: Plan, inflight: InflightRequest, close: bool) -> NextAction {
-        let Some(read_ahead) = ReadAhead::new(&plan, self.upstream, self.request, self.client) else {
-            return self.relay_parts(plan, inflight, close).await;
-        };
+    pub(super) async fn relay(
+        mut self,
+        plan: BodyPlan,
+        inflight: InflightRequest,
+        close: bool,
+    ) -> NextAction {
         // Another backend may have the same file under another ETag.
         let context = &self.client.context;
-        if let Some(selected) = &*context.backend.borrow() {
+        if let Some(selected) = context.backend.borrow().as_ref().filter(|_| plan.cache.is_some()) {
             context.session_backend_id.set(Some(selected.backend().id));
         }
-        let read_ahead = Rc::clone(self.read_ahead.insert(Rc::new(RefCell::new(read_ahead))));
-        let mut relaying = pin!(self.relay_parts(plan, inflight, close));
+        let plan = RefCell::new(plan);
+        let result = self.send_body_while_downloading(&plan).await;
+        plan.into_inner().hand_over_to_followers(self.client.deadlines.timeouts.idle);
+        let mut last = match result {
+            Ok(last) => last,
+            Err(next) => return next,
+        };
+        inflight.finish();
+        last.allow_end();
+        finish_response(self.client, &mut last, self.upload.is_complete(), close).await
+    }
+
+    async fn send_body_while_downloading(&mut self, plan: &Plan) -> Result<BodyPump, NextAction> {
+        let background = &BackgroundClient::new(self.upstream, *self.request, self.client);
+        let mut requests = FuturesUnordered::new();
+        let mut sending = pin!(self.send_body(plan));
         poll_fn(|context| {
-            read_ahead.borrow_mut().end_wait();
-            let result = relaying.as_mut().poll(context);
-            if result.is_pending() {
-                read_ahead.borrow_mut().poll_downloads(context);
+            plan.borrow_mut().planner.end_pause(Instant::now());
+            loop {
+                if let Poll::Ready(result) = sending.as_mut().poll(context) {
+                    return Poll::Ready(result);
+                }
+                let mut plan = plan.borrow_mut();
+                while let Poll::Ready(Some((id, permit, answer))) = requests.poll_next_unpin(context) {
+                    plan.finish_shortcut(id, permit, answer);
+                }
+                plan.poll_downloads(context);
+                let Some(shortcuts) = plan.review() else { return Poll::Pending };
+                for (id, range, permit) in shortcuts {
+                    let resume = plan.resume.clone();
+                    requests.push(Box::pin(async move {
+                        (id, permit, background.request_part(&resume, &range).await)
+                    }));
+                }
             }
-            result
         })
         .await
     }
 
-    async fn relay_parts(&mut self, mut plan: Plan, inflight: InflightRequest, close: bool) -> NextAction {
+    /// Returns the pump of the last part, which may still have bytes to send.
+    async fn send_body(&mut self, plan: &Plan) -> Result<BodyPump, NextAction> {
+        let first_span = plan.borrow_mut().first_span.take();
+        let mut pump = match first_span {
+            Some((exchange, end)) => Some(self.send_span(plan, exchange, end, false).await?),
+            None => None,
+        };
         loop {
-            let part = match self.next_part(&mut plan).await {
-                Ok(part) => part,
-                Err(next) => return next,
-            };
-            let is_last = part.range.end == plan.resume.range.end;
-            let mut download = match self.transfer_part(&mut plan, part).await {
-                Ok(Some(download)) => download,
-                Ok(None) => continue,
-                Err(next) => return next,
-            };
-            if is_last {
-                inflight.finish();
-                return finish_response(self.client, &mut download, self.upload.is_complete(), close).await;
+            if plan.borrow().has_checksum_mismatch {
+                return Err(self.abort(AbortCause::ChecksumMismatch));
             }
-            if flush_response(self.client, &mut download).await.is_err() {
-                return NextAction::Disconnected;
+            if let Some(mut pump) = pump.take() {
+                if plan.borrow().planner.position() == plan.borrow().resume.range.end {
+                    return Ok(pump);
+                }
+                flush_response(self.client, &mut pump).await.map_err(|_| NextAction::Disconnected)?;
+            }
+            let step = plan.borrow_mut().next_step();
+            match step {
+                Step::Response { id, end } => pump = Some(self.send_response(plan, id, end).await?),
+                Step::Cached { span, is_own } => pump = self.open_and_send_span(plan, span, is_own).await?,
+                Step::Request(range) => self.request_gap(plan, range).await?,
+                Step::Boundary => self.cross_boundary(plan).await?,
+                Step::Done => return Err(self.abort(AbortCause::Interrupted)),
             }
         }
     }
 
-    async fn next_part(&mut self, plan: &mut Plan) -> Result<BodyPart<UpstreamExchange>, NextAction> {
-        let mut part = plan.next_part();
-        if let Some(BodyPart { range, source: PartSource::Gap }) = &part
-            && let Some(read_ahead) = self.read_ahead.as_ref().filter(|_| self.failed_backend.is_none())
-            && read_ahead.borrow_mut().start_at(range.start)
-        {
-            self.is_resuming = false;
-            self.tap = None;
-            plan.restart_at(range.start);
-            part = plan.next_part();
-            // The disk has the bytes, but cannot be read.
-            if matches!(part, Some(BodyPart { source: PartSource::Gap, .. })) {
-                read_ahead.borrow_mut().stop();
+    async fn open_and_send_span(
+        &mut self,
+        plan: &Plan,
+        span: Range<u64>,
+        is_own: bool,
+    ) -> Result<Option<BodyPump>, NextAction> {
+        let Some(cache) = plan.borrow().cache.clone() else {
+            return Err(self.abort(AbortCause::Interrupted));
+        };
+        match self.client.deadlines.with_total_timeout(cache.open_span(span.clone(), is_own)).await {
+            Some(Some(exchange)) => self.send_span(plan, exchange, span.end, is_own).await.map(Some),
+            Some(None) => {
+                self.record_cache_failure(plan, span.end);
+                Ok(None)
+            }
+            None => Err(self.abort(AbortCause::TimedOut)),
+        }
+    }
+
+    async fn send_span(
+        &mut self,
+        plan: &Plan,
+        exchange: UpstreamExchange,
+        end: u64,
+        is_own: bool,
+    ) -> Result<BodyPump, NextAction> {
+        let start = plan.borrow().planner.position();
+        let mut span = OpenResponse::new(exchange, start..end, false);
+        let (pump, result) = self.pump(plan, None, &mut span, end).await;
+        if !is_own {
+            span.exchange.record_received_bytes(span.rest.start - start);
+        }
+        match self.source_error(result)? {
+            Some(_) => self.record_cache_failure(plan, end),
+            None => span.fill.into_iter().for_each(|fill| fill.finish()),
+        }
+        Ok(pump)
+    }
+
+    fn record_cache_failure(&mut self, plan: &Plan, span_end: u64) {
+        let mut plan = plan.borrow_mut();
+        let position = plan.planner.position();
+        let was_followed = plan.spans().find_span(position..position + 1, SpanKind::Stored).is_none();
+        plan.planner.record_cache_failure(span_end, was_followed);
+        self.is_resuming = true;
+    }
+
+    async fn send_response(&mut self, plan: &Plan, id: ResponseId, end: u64) -> Result<BodyPump, NextAction> {
+        let taken = plan.borrow_mut().take_response(id);
+        let mut response = taken.ok_or_else(|| self.abort(AbortCause::Interrupted))?;
+        let start = response.rest.start;
+        if response.pause_offset.take_if(|offset| *offset == start).is_some() {
+            let stream = &mut response.exchange.connection.stream;
+            stream.output.buffer_mut().extend_from_slice(CONTINUE_SIGNAL);
+            // Reading the response reports any failure.
+            let _ = timeout(
+                self.client.deadlines.timeouts.idle,
+                poll_fn(|context| stream.poll_send(context, &[])),
+            )
+            .await;
+        }
+        let end = response.pause_offset.map_or(end, |offset| offset.min(end));
+        let (pump, result) = self.pump(plan, Some(id), &mut response, end).await;
+        response.exchange.record_received_bytes(response.rest.start - start);
+        let mut plan = plan.borrow_mut();
+        match self.source_error(result) {
+            Ok(Some(error)) => {
+                plan.record_failure(&response, &error);
+                plan.close(id);
+                match response.was_held_back {
+                    true => self.is_resuming = true,
+                    false => self.prepare_retry(&response.exchange)?,
+                }
+            }
+            result => {
+                plan.return_response(id, response);
+                result?;
             }
         }
-        if let Some(part) = part {
-            return Ok(part);
-        }
-        if plan.planned_end == plan.resume.range.end {
-            return Err(self.abort());
-        }
-        let Some(remote) = &plan.remote else {
-            // The client is a sidecar that expects only the first stripe.
-            self.client.set_response_in_progress(false);
-            return Err(NextAction::Close);
+        Ok(pump)
+    }
+
+    /// Reads a source up to `end`, or until the plan has a better use for it. The pump may still have bytes to send.
+    async fn pump(
+        &mut self,
+        plan: &Plan,
+        id: Option<ResponseId>,
+        source: &mut OpenResponse,
+        end: u64,
+    ) -> (BodyPump, Result<(), PumpError>) {
+        let framing = Framing::Length(end - source.rest.start);
+        let mut pump = BodyPump::new(framing, &source.exchange.connection.stream)
+            .with_sink(framing, &self.client.stream)
+            .without_end()
+            .with_tap(source.fill.take());
+        let is_from_backend = source.exchange.backend_id().is_some();
+        let should_stop = |context: &Context<'_>, pump: &BodyPump, client: &BufferedStream| {
+            let mut plan = plan.borrow_mut();
+            plan.record_sent(id, end - pump.unread_len());
+            let is_blocked = pump.is_blocked_on_sink(client);
+            if is_from_backend {
+                plan.planner.record_pause(Instant::now(), !is_blocked && has_budget_remaining());
+            }
+            if plan.needs_unread_bytes() {
+                plan.planner.unread_bytes = client.transport.unread_bytes();
+            }
+            // A slow client must not hold up the readers that follow its download.
+            let is_holding_up =
+                is_blocked && id.is_some() && pump.tap().is_some_and(|tap| tap.is_awaited(context));
+            is_holding_up || id.is_some_and(|id| !plan.planner.has_response(id))
         };
+        let result =
+            transfer_bodies(self.client, self.upload, &mut pump, &mut source.exchange, should_stop).await;
+        source.rest.start = end - pump.unread_len();
+        source.fill = pump.take_tap();
+        plan.borrow_mut().record_sent(id, source.rest.start);
+        let stopped = pump.stop_reading(&mut source.exchange.connection.stream);
+        (pump, result.and(stopped.map_err(PumpError::Source)))
+    }
+
+    /// Returns the error if another source can continue the body, and fails for any other.
+    fn source_error(&self, result: Result<(), PumpError>) -> Result<Option<PumpError>, NextAction> {
+        match result {
+            Err(PumpError::Sink(_) | PumpError::ClientIdleTimeout(_)) => Err(NextAction::Disconnected),
+            Err(PumpError::TotalTimeout(_) | PumpError::TooLarge(_)) => Err(self.abort(AbortCause::TimedOut)),
+            result => Ok(result.err()),
+        }
+    }
+
+    /// Requests bytes that no source has, and adds the response to the plan.
+    async fn request_gap(&mut self, plan: &Plan, gap: Range<u64>) -> Result<(), NextAction> {
+        let resume = plan.borrow().resume.clone();
+        let mode = if self.cache.is_some() { FetchMode::WithRetries } else { FetchMode::Once };
+        let failed_backend = self.failed_backend.take();
         let transfer = Transfer {
             client: self.client,
             upload: self.upload,
             request: *self.request,
             response: self.response,
         };
-        let part = remote.open(plan.planned_end, &plan.resume, transfer).await;
-        let part = part.map_err(|_| NextAction::Disconnected)?;
-        plan.restart_at(part.range.end);
-        Ok(part)
-    }
-
-    /// Reads a part to its end and releases its source. Returns `None` if it failed and was planned again.
-    async fn transfer_part(
-        &mut self,
-        plan: &mut Plan,
-        BodyPart { range, source }: BodyPart<UpstreamExchange>,
-    ) -> Result<Option<BodyPump>, NextAction> {
-        let is_cached = matches!(source, PartSource::Cached(_));
-        let opened = match source {
-            PartSource::Open { exchange, is_reusable } => Some((*exchange, is_reusable)),
-            PartSource::Cached(open) => {
-                let exchange =
-                    self.client.deadlines.with_total_timeout(open).await.ok_or(NextAction::Abort)?;
-                exchange.map(|exchange| (exchange, false))
-            }
-            PartSource::Gap => self.open_gap(plan, &range).await?,
-        };
-        let Some((mut exchange, is_reusable)) = opened else {
-            if is_cached {
-                self.record_cache_failure();
-            }
-            plan.retry(range);
-            return Ok(None);
-        };
-        let framing = Framing::Length(range.end - range.start);
-        let mut download = BodyPump::new(framing, &exchange.connection.stream)
-            .with_sink(framing, &self.client.stream)
-            .with_tap(self.tap.take().or_else(|| exchange.take_body_tap()));
-        if range.end < plan.resume.range.end {
-            download = download.without_end();
-        }
-        let is_from_backend = exchange.backend_id().is_some();
-        let mut is_replaced = false;
-        let should_stop = |download: &BodyPump, client: &BufferedStream| {
-            let Some(mut read_ahead) = self.read_ahead.as_ref().map(|shared| shared.borrow_mut()) else {
-                return false;
-            };
-            let rest = range.start + download.bytes_sent()..range.end;
-            read_ahead.record_position(rest.start);
-            let is_waiting = !download.is_blocked_on_sink(client) && has_budget_remaining();
-            is_replaced = is_from_backend && read_ahead.should_replace(rest, is_waiting);
-            is_replaced
-        };
-        let result =
-            transfer_bodies(self.client, self.upload, &mut download, &mut exchange, should_stop).await;
-        let mut received = download.bytes_received();
-        if let Some(read_ahead) = self.read_ahead.as_ref().filter(|_| is_cached) {
-            received = read_ahead.borrow_mut().deduct_own_bytes(received);
-        }
-        exchange.record_body_bytes(self.upload, received);
-        match result {
-            Ok(()) if is_replaced => {
-                download.finish_tap();
-                exchange.finish(false);
-                plan.retry(range.start + download.bytes_sent()..range.end);
-                Ok(None)
-            }
-            Ok(()) => {
-                download.finish_tap();
-                exchange.finish(is_reusable && !download.has_bytes_after_body());
-                Ok(Some(download))
-            }
-            Err(PumpError::Sink(_) | PumpError::ClientIdleTimeout(_)) => Err(NextAction::Disconnected),
-            Err(PumpError::TotalTimeout(_) | PumpError::TooLarge(_)) => Err(NextAction::Abort),
-            Err(_) if range.start + download.bytes_sent() == range.end => Err(self.abort()),
-            Err(error) => {
-                exchange.record_interruption(&error);
-                self.prepare_retry(exchange)?;
-                self.tap = download.take_tap();
-                plan.retry(range.start + download.bytes_sent()..range.end);
-                Ok(None)
-            }
-        }
-    }
-
-    /// Requests a gap. Returns a response that is at the gap's first byte, and whether its connection is
-    /// reusable after the last. Returns `None` if the request should be repeated.
-    async fn open_gap(
-        &mut self,
-        plan: &mut Plan,
-        gap: &Range<u64>,
-    ) -> Result<Option<(UpstreamExchange, bool)>, NextAction> {
-        let is_resuming = std::mem::take(&mut self.is_resuming);
-        if plan.resume.is_range_signed && !is_resuming {
-            self.wait_for_client().await?;
-        }
-        let request = plan.resume.request_for(gap, *self.request);
-        let request = UpstreamRequest {
-            resume: Some(ResumeContext { failed_backend: self.failed_backend.take() }),
-            at_most_once: false,
-            ..request.as_upstream_request()
-        };
-        let mut exchange =
-            match forward(self.upstream, self.client, None, self.upload, &request, self.response).await {
-                Ok(exchange) => exchange,
-                Err(ForwardError::ClientDisconnected) => return Err(NextAction::Disconnected),
-                Err(_) => return Err(self.abort()),
-            };
-        exchange.record_status(self.response.status);
-        if plan.resume.drop_rejected_fill_key(self.request.request, self.response.status) {
-            exchange.report_completion();
-            return Ok(None);
-        }
-        // The cache must not break a response that a backend without support for ranges would have delivered.
-        let whole = plan
-            .resume
-            .match_whole(self.response)
-            .filter(|_| self.has_cache_failed || plan.cache.is_some() || plan.may_split());
-        let body = plan.resume.match_part(self.response, gap).or(whole).ok_or_else(|| self.abort())?;
-        if is_resuming {
-            exchange.record_resumed_response();
-        }
-        if !self.skip_bytes(&mut exchange, gap.start - body.start).await? {
-            exchange.record_interruption(&PumpError::Truncated);
-            return self.prepare_retry(exchange).map(|()| None);
-        }
-        if let Some(cache) = plan.cache.as_ref().filter(|_| self.tap.is_none()) {
-            self.tap = cache.start_fill(gap.clone(), self.response);
-        }
-        Ok(Some((exchange, self.response.keep_alive && body.end == gap.end)))
-    }
-
-    /// Waits until the client has received all bytes so far, or for the idle timeout. A signed range is
-    /// downloaded from its start, which is wasted on a client that hangs up before the gap.
-    async fn wait_for_client(&mut self) -> Result<(), NextAction> {
-        let started_at = Instant::now();
-        let client = &mut *self.client;
-        while client.stream.unacked_bytes() > 0
-            && started_at.elapsed() < client.deadlines.timeouts.idle
-            && client.deadlines.expired_total_timeout().is_none()
+        let mut response = match request_part(self.upstream, transfer, &resume, &gap, failed_backend, mode)
+            .await
         {
-            let left = poll_fn(|context| client.poll_disconnected(context, true, NextOutput::Other));
-            if timeout(SEND_QUEUE_CHECK_INTERVAL, left).await.is_ok() {
-                return Err(NextAction::Disconnected);
+            Ok(response) => response,
+            Err(PartError::ClientDisconnected) => return Err(NextAction::Disconnected),
+            // This read's other responses may hold all the connections that the backend allows.
+            Err(PartError::Failed(AbortCause::NoResponse)) if plan.borrow_mut().close_all() => return Ok(()),
+            Err(PartError::Failed(cause)) => return Err(self.abort(cause)),
+            Err(PartError::FillKeyRejected) => {
+                let mut plan = plan.borrow_mut();
+                plan.resume.drop_fill_key();
+                plan.planner.pause_shortcuts(None);
+                return Ok(());
             }
+        };
+        if mem::take(&mut self.is_resuming) {
+            response.exchange.record_resumed_response();
         }
+        if !self.skip_to(&mut response, gap.start).await? {
+            response.exchange.record_interruption(&PumpError::Truncated);
+            return self.prepare_retry(&response.exchange);
+        }
+        plan.borrow_mut().add_stored_response(response, self.response);
         Ok(())
     }
 
-    /// Discards `count` body bytes that the client has already received. Returns `false` if they do not arrive.
-    async fn skip_bytes(&mut self, exchange: &mut UpstreamExchange, count: u64) -> Result<bool, NextAction> {
+    async fn cross_boundary(&mut self, plan: &Plan) -> Result<(), NextAction> {
+        let pause = mem::replace(&mut plan.borrow_mut().pause, Pause::Close);
+        let resume = plan.borrow().resume.clone();
+        match pause {
+            Pause::ForClient => self.wait_for_client().await?,
+            Pause::ForSidecar if self.wait_for_continue_signal().await => {}
+            Pause::ForSidecar | Pause::Close => {
+                self.client.set_response_in_progress(false);
+                return Err(NextAction::Close);
+            }
+            Pause::NextStripes(mut stripes) => {
+                let offset = plan.borrow().planner.position();
+                let transfer = Transfer {
+                    client: self.client,
+                    upload: self.upload,
+                    request: *self.request,
+                    response: self.response,
+                };
+                let handover =
+                    stripes.open(offset, &resume, transfer).await.map_err(|_| NextAction::Disconnected)?;
+                let mut plan = plan.borrow_mut();
+                plan.apply_handover(handover);
+                plan.pause = Pause::NextStripes(stripes);
+                return Ok(());
+            }
+        }
+        plan.borrow_mut().planner.boundary = resume.range.end;
+        Ok(())
+    }
+
+    /// Waits until the client has read all bytes so far, or for the idle timeout.
+    async fn wait_for_client(&mut self) -> Result<(), NextAction> {
+        let started_at = Instant::now();
         let client = &mut *self.client;
-        let stream = &mut exchange.connection.stream;
-        let mut remaining = count;
+        let mut interval = MIN_CATCH_UP_INTERVAL;
+        loop {
+            let has_caught_up = client.stream.transport.unread_bytes() == 0
+                || started_at.elapsed() >= client.deadlines.timeouts.idle
+                || client.deadlines.expired_total_timeout().is_some();
+            // A client that has closed its socket has nothing left to read either, so check that once more.
+            let wait = if has_caught_up { Duration::ZERO } else { interval };
+            if timeout(wait, poll_fn(|context| client.poll_gone(context))).await.is_ok() {
+                return Err(NextAction::Disconnected);
+            }
+            if has_caught_up {
+                return Ok(());
+            }
+            interval = (interval * 2).min(MAX_CATCH_UP_INTERVAL);
+        }
+    }
+
+    /// Returns `false` if the other sidecar closes the connection instead, or stays silent for the idle timeout.
+    async fn wait_for_continue_signal(&mut self) -> bool {
+        let stream = &mut self.client.stream;
+        let receiving = async {
+            while stream.input().len() < CONTINUE_SIGNAL.len() {
+                let filled =
+                    poll_fn(|context| stream.poll_fill(context, SMALL_BUFFER_SIZE, SMALL_BUFFER_SIZE));
+                filled.await.ok().filter(|count| *count > 0)?;
+            }
+            stream.input().starts_with(CONTINUE_SIGNAL).then(|| stream.consume(CONTINUE_SIGNAL.len()))
+        };
+        matches!(timeout(self.client.deadlines.timeouts.idle, receiving).await, Ok(Some(())))
+    }
+
+    /// Discards the bytes before `offset`, which the client has already received. Returns `false` if they do not
+    /// arrive.
+    async fn skip_to(&mut self, response: &mut OpenResponse, offset: u64) -> Result<bool, NextAction> {
+        let client = &mut *self.client;
+        let stream = &mut response.exchange.connection.stream;
+        let start = response.rest.start;
+        let position = &mut response.rest.start;
         client.deadlines.set_timer(client.deadlines.timeouts.idle);
         let result = poll_fn(|context| {
-            let left = match client.stream.transport_delimits_body() {
-                true => client.stream.transport.poll_canceled(context),
-                false => client.poll_disconnected(context, true, NextOutput::Other),
-            };
-            if left.is_ready() {
+            if client.poll_gone(context).is_ready() {
                 return Poll::Ready(Err(NextAction::Disconnected));
             }
             loop {
-                let available = usize::try_from(remaining).unwrap_or(usize::MAX).min(stream.input().len());
+                let available =
+                    usize::try_from(offset - *position).unwrap_or(usize::MAX).min(stream.input().len());
                 stream.consume(available);
-                remaining -= available as u64;
-                if remaining == 0 {
+                *position += available as u64;
+                if *position == offset {
                     return Poll::Ready(Ok(true));
                 }
                 match stream.poll_fill(context, LARGE_BUFFER_SIZE, LARGE_BUFFER_SIZE) {
@@ -335,31 +445,32 @@ impl<'a> PartRelay<'a> {
             }
         })
         .await;
-        exchange.record_body_bytes(self.upload, count - remaining);
+        response.exchange.record_received_bytes(response.rest.start - start);
         result
     }
 
-    /// Closes a failed source. A failure of the cache is not charged to the retry budget, because no backend
+    /// Records a failed source. A failure of the cache is not charged to the retry budget, because no backend
     /// has had to send those bytes yet.
-    fn prepare_retry(&mut self, failed: UpstreamExchange) -> Result<(), NextAction> {
+    fn prepare_retry(&mut self, failed: &UpstreamExchange) -> Result<(), NextAction> {
         self.is_resuming = true;
         self.failed_backend = failed.backend_id();
         if self.failed_backend.is_none() {
-            self.has_cache_failed = true;
-            self.record_cache_failure();
             return Ok(());
         }
         self.resumes += 1;
-        let is_allowed = self.resumes <= MAX_RESUMES && self.upstream.try_charge_retry_budget(&failed);
-        if is_allowed { Ok(()) } else { Err(self.abort()) }
+        let is_allowed = self.resumes <= MAX_RESUMES && self.upstream.try_charge_retry_budget(failed);
+        if is_allowed { Ok(()) } else { Err(self.abort(AbortCause::Interrupted)) }
     }
 
-    fn record_cache_failure(&self) {
-        self.read_ahead.iter().for_each(|read_ahead| read_ahead.borrow_mut().record_cache_failure());
-    }
-
-    fn abort(&self) -> NextAction {
-        self.client.context.record_failure("BackendBroke");
+    fn abort(&self, cause: AbortCause) -> NextAction {
+        self.client.context.record_failure(if cause == AbortCause::TimedOut {
+            "TimedOut"
+        } else {
+            "BackendBroke"
+        });
+        if let Some(cache) = &self.cache {
+            cache.record_aborted_body(&self.upstream.listener, self.request.request, cause);
+        }
         NextAction::Abort
     }
 }

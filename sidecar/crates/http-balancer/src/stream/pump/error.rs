@@ -4,7 +4,10 @@ use std::io;
 
 use sidecar_http_types::message::ChunkError;
 
-use crate::{settings::ExpiredTimeout, stream::http2::PeerReset};
+use crate::{
+    settings::ExpiredTimeout,
+    stream::{appended_md5::ChecksumMismatch, http2::PeerReset},
+};
 
 /// The reason why a body transfer failed.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +41,11 @@ impl PumpError {
             Self::Source(error) => PeerReset::from_error(error),
             _ => None,
         }
+    }
+
+    /// Returns `true` if the bytes so far may be wrong, so that the body must not be continued.
+    pub(crate) fn is_checksum_mismatch(&self) -> bool {
+        matches!(self, Self::Source(error) if error.get_ref().is_some_and(|cause| cause.is::<ChecksumMismatch>()))
     }
 
     /// Returns `true` if the connection to the source was lost. An HTTP/2 stream reset does not count.

@@ -150,9 +150,16 @@ impl BodyPump {
         self
     }
 
-    /// Leaves the sink's body open, so that another pump can continue it. Call it after [`Self::with_sink`].
+    /// Leaves the sink's body open, and any further input in the source, so that other pumps can continue with
+    /// either. Call it after [`Self::with_sink`].
     pub(crate) fn without_end(self) -> Self {
         Self { is_continued: true, source_and_sink_are_http2: false, ..self }
+    }
+
+    /// Undoes [`Self::without_end`], once it turns out that no other pump follows.
+    pub(crate) fn allow_end(&mut self) {
+        self.is_continued = false;
+        self.finished = false;
     }
 
     /// Restarts the body from its first byte and directs it to `sink`. Called for each attempt of a request.
@@ -186,6 +193,10 @@ impl BodyPump {
             Some(first) => Box::new(TeeTap([first, tap])),
             None => tap,
         });
+    }
+
+    pub(crate) fn tap(&self) -> Option<&dyn BodyTap> {
+        self.tap.as_deref()
     }
 
     pub(crate) fn take_tap(&mut self) -> Option<Box<dyn BodyTap>> {
@@ -222,6 +233,25 @@ impl BodyPump {
     /// Returns the number of bytes received so far, including any chunk framing that is forwarded unchanged.
     pub(crate) fn bytes_received(&self) -> u64 {
         self.bytes_sent + self.sendable_input_len as u64
+    }
+
+    /// Returns the number of bytes of a declared length that have not been read from the source.
+    pub(crate) fn unread_len(&self) -> u64 {
+        if let BodyReadState::Length(remaining) = self.read_state { remaining } else { 0 }
+    }
+
+    /// Releases the source of a [continued](Self::without_end) body at the current byte. [`Self::poll_flush_tail`]
+    /// sends what has been read.
+    pub(crate) fn stop_reading(&mut self, source: &mut BufferedStream) -> io::Result<()> {
+        self.read_state = BodyReadState::Done;
+        self.is_sendfile_blocked = false;
+        if self.unsent_tail.is_none() {
+            self.unsent_tail = source.split_input(self.sendable_input_len);
+        }
+        match (&mut self.pipe, source.transport.as_tcp()) {
+            (Some(pipe), Some(socket)) => pipe.reset_low_water_mark(socket),
+            _ => Ok(()),
+        }
     }
 
     /// Returns `true` if the source sent extra bytes after the body, so that its connection must not be
@@ -326,7 +356,10 @@ impl BodyPump {
             if self.is_fully_read() && !self.is_retryable && self.pipe.as_ref().is_none_or(Pipe::is_empty) {
                 self.has_bytes_after_body =
                     source.input().len() > self.sendable_input_len + self.terminator_len;
-                self.unsent_tail = source.take_input();
+                self.unsent_tail = match self.is_continued {
+                    true => source.split_input(self.sendable_input_len),
+                    false => source.take_input(),
+                };
                 return Poll::Ready(Ok(()));
             }
             if self.sendable_input_len > 0 {
@@ -581,6 +614,9 @@ impl BodyPump {
         context: &mut Context<'_>,
         sink: &mut BufferedStream,
     ) -> Poll<io::Result<()>> {
+        if self.pipe.is_some() {
+            ready!(self.poll_drain_pipe(context, sink))?;
+        }
         loop {
             if self.sendable_input_len == 0 {
                 self.finish_body(sink)?;

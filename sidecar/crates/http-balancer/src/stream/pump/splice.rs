@@ -47,9 +47,7 @@ impl BodyPump {
         source: &BufferedStream,
         sink: &mut BufferedStream,
     ) -> Poll<Result<(), PumpError>> {
-        let (Some(pipe), Some(from), Some(to)) =
-            (&mut self.pipe, source.transport.as_tcp(), sink.transport.as_tcp())
-        else {
+        let (Some(pipe), Some(from)) = (&mut self.pipe, source.transport.as_tcp()) else {
             return Poll::Ready(Ok(()));
         };
         if let BodyReadState::Length(remaining) = &mut self.read_state
@@ -83,28 +81,43 @@ impl BodyPump {
                 self.read_state = BodyReadState::Done;
             }
         }
-        while !pipe.is_empty() {
-            if to.poll_write_ready(context).map_err(PumpError::Sink)?.is_pending() {
-                if let Some(tap) = &mut self.tap {
-                    tap.on_backpressure();
-                }
-                if !matches!(self.read_state, BodyReadState::Done) {
-                    pipe.raise_low_water_mark(from);
-                }
-                return Poll::Pending;
+        let drained = self.poll_drain_pipe(context, sink).map_err(PumpError::Sink)?;
+        let Some(pipe) = &mut self.pipe else { return Poll::Ready(Ok(())) };
+        if drained.is_pending() {
+            if let Some(tap) = &mut self.tap {
+                tap.on_backpressure();
             }
+            if !matches!(self.read_state, BodyReadState::Done) {
+                pipe.raise_low_water_mark(from);
+            }
+            return Poll::Pending;
+        }
+        pipe.reset_low_water_mark(from).map_err(PumpError::Source)?;
+        if self.is_fully_read() {
+            self.pipe = None;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Sends the bytes that are in the pipe.
+    pub(super) fn poll_drain_pipe(
+        &mut self,
+        context: &mut Context<'_>,
+        sink: &mut BufferedStream,
+    ) -> Poll<io::Result<()>> {
+        let (Some(pipe), Some(to)) = (&mut self.pipe, sink.transport.as_tcp()) else {
+            return Poll::Ready(Ok(()));
+        };
+        while !pipe.is_empty() {
+            ready!(to.poll_write_ready(context))?;
             match to.try_write_with(|| pipe.drain_to_socket(to)) {
                 Ok(count) => {
                     self.bytes_sent += count as u64;
                     sink.bytes_written += count as u64;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Poll::Ready(Err(PumpError::Sink(error))),
+                Err(error) => return Poll::Ready(Err(error)),
             }
-        }
-        pipe.reset_low_water_mark(from).map_err(PumpError::Source)?;
-        if self.is_fully_read() {
-            self.pipe = None;
         }
         Poll::Ready(Ok(()))
     }

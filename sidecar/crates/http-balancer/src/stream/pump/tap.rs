@@ -30,6 +30,26 @@ pub(crate) trait BodyTap {
     /// Called when the sink is blocked. No more bytes arrive until it makes progress.
     fn on_backpressure(&mut self) {}
 
+    /// Returns the number of bytes that the tap can keep for a client that reads them later. That is 0 if the body
+    /// must wait for its client.
+    fn poll_capacity(&mut self, _context: &mut Context<'_>) -> Poll<usize> {
+        Poll::Ready(0)
+    }
+
+    /// Makes the bytes so far readable.
+    fn flush(&mut self) {}
+
+    /// Returns `true` if another reader waits for the next bytes. The task is woken when that or
+    /// [`BodyTap::is_followed`] changes.
+    fn is_awaited(&self, _context: &Context<'_>) -> bool {
+        false
+    }
+
+    /// Returns `true` if another reader relies on the rest of the body.
+    fn is_followed(&self) -> bool {
+        false
+    }
+
     /// Called when the body is complete.
     fn finish(self: Box<Self>) {}
 }

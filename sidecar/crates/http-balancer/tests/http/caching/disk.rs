@@ -110,23 +110,6 @@ async fn concurrent_misses_share_one_download() {
 }
 
 #[tokio::test]
-async fn follower_outlives_leader() {
-    let (cached, _directory) = CacheFixture::on_disk(json!({})).await;
-    let content = pattern(3 * MIB);
-    cached.put("/b/k", content.clone());
-    cached.origin.state().body_gate = Some(Arc::new(Semaphore::new(0)));
-    let mut leader = cached.sidecar.client().await;
-    let mut follower = cached.sidecar.client().await;
-    leader.send(format_request("GET", "alice", "/b/k", "")).await;
-    leader.receive_head().await;
-    follower.send(format_request("GET", "alice", "/b/k", "")).await;
-    let head = follower.receive_head().await;
-    cached.origin.state().body_gate = None;
-    leader.reset();
-    assert!(follower.receive_body(head).await.unwrap() == content);
-}
-
-#[tokio::test]
 async fn bucket_hits_fill_disk() {
     let first = CacheFixture::new(json!({})).await;
     let content = pattern(MIB);

@@ -1,6 +1,7 @@
 //! S3 cache tests, using a mock origin that authorizes users and a mock store with fault injection.
 
 mod access_probes;
+mod appended_md5;
 mod credential_renewal;
 mod disk;
 mod disk_failures;
@@ -12,6 +13,7 @@ mod partial;
 mod public;
 mod read_ahead;
 mod reasons;
+mod refused_requests;
 mod reset_origin;
 mod revocations;
 mod sharing;

@@ -19,6 +19,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
+use md5::Md5;
 use sha2::{Digest, Sha256};
 use tokio::{net::TcpListener, sync::Semaphore, task::JoinSet, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -61,6 +62,10 @@ pub(super) enum OriginEvent {
     Overwrite(OriginObject),
     /// The connection closes in the middle of the body.
     Truncate,
+    /// The response is a 503 with that S3 error code.
+    SlowDown,
+    /// The first byte of a body with an appended checksum is wrong.
+    Corrupt,
 }
 
 #[derive(Debug, Default)]
@@ -176,6 +181,9 @@ async fn serve(
     let now = Timestamp::now().as_second() + state.clock_skew_secs;
     let mut part = None;
     let mut response = match body {
+        Ok(_) if matches!(event, Some(OriginEvent::SlowDown)) => {
+            Response::builder().status(503).body("<Error><Code>SlowDown</Code></Error>".into()).unwrap()
+        }
         Ok(body) => {
             if let Some(user) = head.uri.query().and_then(|query| query.strip_prefix("X-Amz-Credential=")) {
                 let signed = format!("Credential={}", user.replace("%2F", "/"));
@@ -217,6 +225,9 @@ async fn serve(
     if response.status() == 206 {
         state.served_ranges.push(head.headers[header::RANGE].to_str().unwrap().to_owned());
     }
+    if head.headers.contains_key("x-amz-te") && head.method == Method::GET && response.status().is_success() {
+        response = append_md5(response, matches!(event, Some(OriginEvent::Corrupt)));
+    }
     match is_probe(&head.headers) {
         true => state.probe_statuses.push(response.status().as_u16()),
         false => state.served.push((head.method, path, response.status().as_u16())),
@@ -233,6 +244,20 @@ async fn serve(
         None if state.pace.is_some() && size > 0 => paced_body(body, &mut state, Arc::clone(&shared)),
         None => body.boxed(),
     }))
+}
+
+/// Encodes a response as Amazon S3 does for `x-amz-te: append-md5`.
+fn append_md5(response: OriginResponse, is_corrupt: bool) -> OriginResponse {
+    let (mut head, body) = response.into_parts();
+    let mut bytes = body.collect().now_or_never().unwrap().unwrap().to_bytes().to_vec();
+    bytes.extend(<Md5 as md5::Digest>::digest(&bytes));
+    bytes[0] ^= u8::from(is_corrupt);
+    head.status = http::StatusCode::OK;
+    head.headers.insert("x-amz-transfer-encoding", "append-md5".parse().unwrap());
+    if let Some(range) = head.headers.remove(header::CONTENT_RANGE) {
+        head.headers.insert("x-amz-content-range", range);
+    }
+    Response::from_parts(head, bytes.into())
 }
 
 fn is_probe(headers: &HeaderMap) -> bool {

@@ -171,11 +171,13 @@ async fn fill_key_fetches_gaps_only_for_authorized_clients() {
 
 #[tokio::test]
 async fn rejected_fill_key_falls_back_to_client_signature() {
-    // The second read is open-ended, so its gap is requested after the response has started.
-    for (size, span) in [(3, (1, 2)), (9, (0, 8))] {
-        let fixture = PartlyCached::with_fill_key("1Gi", size, &[span]).await;
+    // The gap of an open range is requested after the response has started.
+    for (range, span) in [("bytes=0-3145727", (1, 2)), ("bytes=0-", (0, 1))] {
+        let fixture = PartlyCached::with_fill_key("1Gi", 3, &[span]).await;
         fixture.cached.origin.state().readers.remove("filler");
-        assert_eq!(fixture.read(SIGNED, 0..size).await, [(0, size)]);
+        let request = range_request("alice", SIGNED, &(0..1)).replace("bytes=0-0", range);
+        assert!(fixture.send(&request).await.unwrap().body == fixture.content);
+        assert_eq!(fixture.cached.origin.state().served_ranges, [range]);
         assert_eq!(fixture.cached.origin.take_statuses(), [304, 403, 206]);
         assert_eq!(
             fixture.cached.sidecar.metric_sum("sidecar_http_cache_fill_key_rejections_total", ""),
@@ -198,15 +200,17 @@ async fn http2_client_gets_all_parts() {
 
 #[tokio::test]
 async fn open_ended_read_requests_gap_only_when_reached() {
-    for (signed, expected) in [(UNSIGNED, (16, 17)), (SIGNED, (0, 17))] {
-        let fixture = PartlyCached::new(17, &[(0, 16)]).await;
+    for (signed, expected) in [(UNSIGNED, "bytes=1048576-3145727"), (SIGNED, "bytes=0-")] {
+        let fixture = PartlyCached::new(3, &[(0, 1)]).await;
+        let request = |user| range_request(user, signed, &(0..1)).replace("bytes=0-0", "bytes=0-");
         let mut client = fixture.cached.sidecar.client().await;
-        client.send(range_request("alice", signed, &(0..17 * MIB))).await;
+        client.send(request("alice")).await;
         client.receive_head().await;
         client.reset();
-        assert_eq!(fixture.send(&range_request("bob", signed, &(0..17 * MIB))).await.unwrap().status(), 403);
-        assert_eq!(fixture.read(signed, 0..17).await, [expected]);
-        assert_eq!(fixture.read(signed, 16..17).await, []);
+        assert_eq!(fixture.send(&request("bob")).await.unwrap().status(), 403);
+        assert!(fixture.send(&request("alice")).await.unwrap().body == fixture.content);
+        assert_eq!(mem::take(&mut fixture.cached.origin.state().served_ranges), [expected]);
+        assert_eq!(fixture.read(signed, 1..3).await, []);
         assert_eq!(fixture.cached.origin.take_statuses(), [304, 403, 304, 206, 304]);
     }
 }
@@ -231,17 +235,17 @@ async fn start_of_oversized_range_is_stored() {
 }
 
 #[tokio::test]
-async fn overwrite_restarts_or_aborts_response() {
+async fn overwrite_between_gaps_restarts_response() {
     let new = Bytes::from(vec![7; 3 * MIB]);
     let overwrite = || OriginEvent::Overwrite(OriginObject::new(new.clone(), "a/b", OLD_MTIME + 1));
-    for (events, body, statuses) in [
-        ([overwrite(), OriginEvent::Nothing], Some(new.to_vec()), [412, 206]),
-        ([OriginEvent::Nothing, overwrite()], None, [206, 412]),
+    for (events, statuses) in [
+        ([overwrite(), OriginEvent::Nothing], &[412, 206][..]),
+        ([OriginEvent::Nothing, overwrite()], &[206, 412, 206]),
     ] {
         let fixture = PartlyCached::new(3, &[(1, 2)]).await;
         fixture.cached.origin.state().events = events.into();
         let response = fixture.send(&range_request("alice", UNSIGNED, &(0..3 * MIB))).await;
-        assert!(response.map(|response| response.body) == body);
+        assert!(response.unwrap().body == new);
         assert_eq!(fixture.cached.origin.take_statuses(), statuses);
     }
 }

@@ -16,7 +16,7 @@ use tokio::{
 use super::{
     oracle::{comparable_parts, seed},
     origin::{MockOrigin, OriginEvent, OriginFault, OriginObject},
-    support::{CacheFixture, OLD_MTIME, disk_cache_listener, format_request},
+    support::{CacheFixture, OLD_MTIME, disk_cache_listener, format_request, random_bytes},
 };
 use crate::support::{RawClient, wait_until};
 
@@ -25,12 +25,6 @@ const PATH: &str = "/b/model";
 const CHECKSUMS: &str = "x-amz-checksum-mode: ENABLED\r\n";
 /// About 6 MB/s.
 const PACE: Duration = Duration::from_millis(20);
-
-fn random_bytes(length: usize) -> Bytes {
-    let mut block = vec![0; MIB + 7];
-    Rng::with_seed(1).fill(&mut block);
-    Bytes::from(block.repeat(length / MIB + 1)).slice(..length)
-}
 
 async fn with_slow_origin(length: usize, fault: Option<OriginFault>) -> (CacheFixture, Bytes, TempDir) {
     let directory = tempfile::tempdir().unwrap();
@@ -88,8 +82,8 @@ async fn download_stops_ahead_of_stalled_client() {
         sent = cached.origin.state().paced_bytes;
         sleep(Duration::from_millis(500)).await;
     }
-    // The window has eight blocks of 8 MiB, and the sockets hold a few more mebibytes.
-    assert!(sent <= received + 80 * MIB, "the origin sent {sent} bytes, and the client read {received}");
+    // The sockets hold a few more mebibytes.
+    assert!(sent <= 4 * received + 24 * MIB, "the origin sent {sent} bytes, and the client read {received}");
 }
 
 #[tokio::test]
@@ -128,14 +122,27 @@ async fn blocks_come_from_first_backend() {
 }
 
 #[tokio::test]
-async fn hadoop_and_expiring_url_get_one_request() {
-    let (cached, content, _directory) = with_slow_origin(32 * MIB, None).await;
-    cached.origin.state().pace = Some(PACE / 4);
-    let etag = cached.origin.state().objects[PATH].etag.clone();
-    let hadoop = format!("{}If-Match: {etag}\r\n", range_line(&(MIB..content.len())));
-    assert_eq!(cached.origin_statuses("alice", PATH, &hadoop).await, [206]);
-    cached.put("/public/model", content);
-    assert_eq!(cached.origin_statuses("", "/public/model?token=a", "").await, [200]);
+async fn short_read_costs_at_most_four_times_its_bytes() {
+    for (lines, wanted) in [("", MIB / 2), ("Range: bytes=1-\r\n", 3 * MIB)] {
+        let (cached, _, _directory) = with_slow_origin(32 * MIB, None).await;
+        let mut client = cached.sidecar.client().await;
+        client.send(format_request("GET", "alice", PATH, lines)).await;
+        let mut stream = client.into_stream();
+        stream.read_exact(&mut vec![0; wanted]).await.unwrap();
+        let requested: usize = cached
+            .origin
+            .state()
+            .served_ranges
+            .iter()
+            .filter_map(|range| {
+                let (first, last) = range["bytes=".len()..].split_once('-')?;
+                let (first, last) = (first.parse::<usize>().ok()?, last.parse::<usize>().ok()?);
+                // The replacement of the first response is read only as far as the client gets.
+                (last + 1 < 32 * MIB).then_some(last + 1 - first)
+            })
+            .sum();
+        assert!(requested <= 3 * wanted, "{requested} bytes were requested ahead of {wanted}");
+    }
 }
 
 #[tokio::test]
@@ -194,9 +201,7 @@ async fn random_large_reads_match_origin() {
             let sent = versions.iter().find(|version| head.header("etag") == Some(&version.etag)).unwrap();
             match timeout(if leaves { delay } else { Duration::MAX }, client.receive_body(head)).await {
                 Ok(Ok(body)) => assert!(body == sent.content[range.unwrap_or(0..LENGTH)], "step {step}"),
-                Ok(Err(error)) => {
-                    assert!(is_overwritten && sent.etag == versions[0].etag, "step {step}: {error:?}")
-                }
+                Ok(Err(error)) => panic!("step {step}: {error:?}"),
                 Err(_) => client.reset(),
             }
         }))

@@ -123,10 +123,23 @@ impl CacheFixture {
         self.store.state().objects.keys().filter(is_piece).count()
     }
 
+    pub(super) fn aborted_bodies(&self, cause: &str) -> f64 {
+        let series =
+            format!("sidecar_http_cache_aborted_bodies_total{{listener=\"test\",cause=\"{cause}\"}}");
+        self.sidecar.metric(&series).unwrap()
+    }
+
     pub(super) fn result_count(&self, result: &str) -> f64 {
         let series = format!("sidecar_http_cache_requests_total{{listener=\"test\",result=\"{result}\"}}");
         self.sidecar.metric(&series).unwrap()
     }
+}
+
+/// Returns bytes that do not repeat at any power of two.
+pub(super) fn random_bytes(length: usize) -> Bytes {
+    let mut block = vec![0; (1 << 20) + 7];
+    fastrand::Rng::with_seed(1).fill(&mut block);
+    Bytes::from(block.repeat(length / block.len() + 1)).slice(..length)
 }
 
 pub(super) fn format_request(method: &str, user: &str, path: &str, headers: &str) -> String {

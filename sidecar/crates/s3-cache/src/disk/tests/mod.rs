@@ -1,5 +1,6 @@
 mod eviction;
 mod index;
+mod lease;
 
 use std::{
     os::unix::fs::FileExt,

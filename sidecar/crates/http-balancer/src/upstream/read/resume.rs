@@ -9,8 +9,10 @@ use std::{ops::Range, sync::Arc};
 
 use sidecar_http_types::message::{Framing, Method, RequestEdits, RequestHead, ResponseHead};
 
-use super::{Upstream, UpstreamRequest};
-use crate::sign::FillKey;
+use crate::{
+    sign::FillKey,
+    upstream::{Upstream, UpstreamRequest},
+};
 
 /// With these headers, Amazon S3 marks a body that has more than the object's bytes, or that is a range despite its
 /// status of 200. It sends them to clients that ask for an appended checksum, as the AWS SDK for Java does.
@@ -81,7 +83,7 @@ impl ResumePlan {
     /// Allows changing a signed range if the sidecar replaces the signature, whichever backend it picks.
     pub(crate) fn with_signers(mut self, upstream: &Upstream, request: &UpstreamRequest<'_>) -> Self {
         if let Some(signers) = request.signers
-            && self.opaque_format.is_none()
+            && !self.is_opaque()
             && request.request.signature().is_in_authorization()
             && !request.request.signature().is_presigned_url()
             && !has_part_number(request.request)
@@ -100,7 +102,8 @@ impl ResumePlan {
     /// Allows changing a signed range by signing it with `key`. Send no such request until a backend has
     /// authorized the client's own.
     pub(crate) fn with_fill_key(mut self, key: Option<&Arc<FillKey>>, request: &RequestHead) -> Self {
-        self.fill_key = key.filter(|key| self.is_range_signed && key.can_sign(request)).cloned();
+        let is_changeable = self.is_range_signed && !self.is_opaque() && !has_part_number(request);
+        self.fill_key = key.filter(|key| is_changeable && key.can_sign(request)).cloned();
         self.is_range_signed &= self.fill_key.is_none();
         self
     }
@@ -109,11 +112,22 @@ impl ResumePlan {
         self.fill_key.is_some()
     }
 
-    /// Goes back to the client's own signature and returns `true`, if `status` rejects the fill key.
-    pub(crate) fn drop_rejected_fill_key(&mut self, request: &RequestHead, status: u16) -> bool {
-        let is_rejected = self.fill_key.take_if(|key| key.check_rejection(request, status)).is_some();
-        self.is_range_signed |= is_rejected;
-        is_rejected
+    pub(super) fn is_opaque(&self) -> bool {
+        self.opaque_format.is_some()
+    }
+
+    pub(crate) fn etag(&self) -> &[u8] {
+        &self.etag
+    }
+
+    /// Returns `true` if `status` rejects the fill key, which is then suspended.
+    pub(crate) fn is_fill_key_rejected(&self, request: &RequestHead, status: u16) -> bool {
+        self.fill_key.as_ref().is_some_and(|key| key.check_rejection(request, status))
+    }
+
+    /// Goes back to the client's own signature.
+    pub(crate) fn drop_fill_key(&mut self) {
+        self.is_range_signed |= self.fill_key.take().is_some();
     }
 
     pub(crate) fn request_for<'a>(
@@ -145,16 +159,12 @@ impl ResumePlan {
 
     /// Returns the range of `response` if it is the exact answer to the request for `part`.
     pub(crate) fn match_part(&self, response: &ResponseHead, part: &Range<u64>) -> Option<Range<u64>> {
-        self.match_range(response, if self.is_range_signed { &self.range } else { part })
+        let expected = if self.is_range_signed { &self.range } else { part };
+        self.match_containing(response, part).filter(|range| range == expected)
     }
 
-    /// Returns the range of `response` if it repeats the client's whole response, as it does if the backend
-    /// does not support ranges.
-    pub(crate) fn match_whole(&self, response: &ResponseHead) -> Option<Range<u64>> {
-        self.match_range(response, &self.range)
-    }
-
-    fn match_range(&self, response: &ResponseHead, expected: &Range<u64>) -> Option<Range<u64>> {
+    /// Returns the range of `response` if it includes `part`, as it does if the backend does not support ranges.
+    pub(super) fn match_containing(&self, response: &ResponseHead, part: &Range<u64>) -> Option<Range<u64>> {
         let (range, size) = match (&self.opaque_format, response.status, response.framing) {
             (None, ..) => body_range(response)?,
             (Some(format), 200, Framing::Length(length)) if *format == body_format(response) => {
@@ -162,8 +172,12 @@ impl ResumePlan {
             }
             _ => return None,
         };
-        (range == *expected && size == self.object_size && response.fields.get("etag") == Some(&self.etag))
-            .then_some(range)
+        let includes_part = range.start <= part.start && part.end <= range.end;
+        (includes_part && size == self.object_size && self.is_same_version(response)).then_some(range)
+    }
+
+    pub(super) fn is_same_version(&self, response: &ResponseHead) -> bool {
+        response.fields.get("etag") == Some(&self.etag)
     }
 }
 

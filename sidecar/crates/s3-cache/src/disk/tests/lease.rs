@@ -1,0 +1,51 @@
+use super::*;
+
+const LENGTH: usize = 1 << 20;
+
+fn large_version(id: u8) -> ObjectVersion {
+    ObjectVersion { id: [id; 16], size: LENGTH as u64, ..version() }
+}
+
+#[tokio::test]
+async fn leased_bytes_outlast_overwrite_and_eviction() {
+    let directory = tempfile::tempdir().unwrap();
+    let cache = open(directory.path(), "4Mi").await;
+    let content = testkit::pattern(LENGTH);
+    let half = LENGTH as u64 / 2;
+    cache.start_fill(KEY, &large_version(1), true, 0..half).unwrap().push(&content);
+    let lease = cache.lease(cache.lookup(&KEY).unwrap(), 0..2 * half);
+    cache.start_fill(KEY, &large_version(2), true, 0..half).unwrap().push(&content);
+    cache.start_leased_fill(&lease, half..2 * half).unwrap().push(&content[LENGTH / 2..]);
+    assert_eq!(cache.lookup(&KEY).unwrap().id(), [2; 16]);
+    for number in 0..16 {
+        cache.start_fill(numbered_key(number), &large_version(3), true, 0..2 * half).unwrap().push(&content);
+        cache.flush().await;
+        read_object(&cache, numbered_key(number)).await.unwrap();
+    }
+    let span = lease.find_span(0..2 * half, false).unwrap();
+    assert_eq!(span, 0..2 * half);
+    let mut body = vec![0; LENGTH];
+    lease.read(span).read_all(&mut body).await.unwrap();
+    assert!(body == content);
+}
+
+#[tokio::test]
+async fn fill_knows_whether_it_is_followed() {
+    let directory = tempfile::tempdir().unwrap();
+    let cache = open(directory.path(), "4Mi").await;
+    let mut fill = cache.start_fill(KEY, &version(), true, 0..4).unwrap();
+    let object = cache.lookup(&KEY).unwrap();
+    let lease = cache.lease(Arc::clone(&object), 0..4);
+    lease.adopt(&fill);
+    fill.push(b"bo");
+    assert_eq!(lease.find_span(0..4, true), Some(0..2));
+    assert!(!fill.is_followed());
+    let read = cache.read(Arc::clone(&object), 0..4, true).unwrap();
+    assert!(fill.is_followed());
+    drop(read);
+    let other = cache.lease(object, 0..4);
+    assert_eq!((other.find_span(0..4, false), fill.is_followed()), (None, false));
+    assert_eq!((other.find_span(0..4, true), fill.is_followed()), (Some(0..4), true));
+    drop(other);
+    assert!(!fill.is_followed());
+}
