@@ -172,6 +172,14 @@ impl CacheForwarder<'_> {
 
     pub(super) fn evaluate(&self, record: &ObjectRecord) -> Option<Answer> {
         let request = self.request();
+        // Google Cloud Storage decompresses an object for other clients, but confirms its ETag to them too.
+        let selector = &record.version.selector;
+        if selector.is_explicit
+            && record.head.fields.get("content-encoding").is_some()
+            && !selector.matches(&request.fields, self.salt)
+        {
+            return None;
+        }
         let Some(number) = self.part_number else {
             return Answer::evaluate(&record.version, &record.head.fields, request);
         };
