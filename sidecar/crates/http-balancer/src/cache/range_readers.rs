@@ -17,7 +17,11 @@ use sidecar_core::balance::stable_hash;
 use sidecar_http_types::message::{Method, RequestHead, ResponseHead};
 use sidecar_s3_cache::CacheKey;
 
-use super::{control::parse_date, grants::without_signature, key::split_target};
+use super::{
+    control::parse_date,
+    grants::without_signature,
+    key::{has_part_number, split_target},
+};
 use crate::upstream::read::body_range;
 
 const MAX_READERS: usize = 16 * 1024;
@@ -43,6 +47,9 @@ pub(super) struct ReaderId {
 /// The parts of one version that a reader has received without revalidation.
 struct UnconfirmedReads {
     etag_hash: u64,
+    modified_hash: Option<u64>,
+    /// Whether the ETag came with a part, and so may be that part's own.
+    is_part_etag: bool,
     last_read_at: Instant,
     /// The range with which the reader starts, or `None` if it starts with a HEAD.
     first_range: Option<Range<u64>>,
@@ -74,13 +81,17 @@ impl RangeReaders {
     ) -> bool {
         let etag = response.fields.strong_etag().filter(|_| matches!(response.status, 200 | 206));
         let Some(etag_hash) = etag.map(stable_hash) else { return true };
+        let modified_hash = response.fields.get("last-modified").map(stable_hash);
+        let is_part_etag = has_part_number(request);
         let is_head = request.method == Method::Head;
         let is_part = response.status == 206 && !is_head;
         let range = is_part.then(|| body_range(response)).flatten().map(|(range, _)| range);
         let is_tracked = !is_confirmed && (is_head || is_part);
         if let Some(reads) = self.0.get(&reader) {
             let mut reads = reads.lock();
-            if reads.etag_hash == etag_hash {
+            // Ceph sends each part with its own ETag.
+            let has_same_date = modified_hash.is_some() && reads.modified_hash == modified_hash;
+            if reads.etag_hash == etag_hash || (is_part_etag || reads.is_part_etag) && has_same_date {
                 if is_tracked {
                     reads.record(range);
                 }
@@ -100,6 +111,8 @@ impl RangeReaders {
         if is_tracked {
             let reads = UnconfirmedReads {
                 etag_hash,
+                modified_hash,
+                is_part_etag,
                 last_read_at: Instant::now(),
                 first_range: range,
                 has_other_ranges: false,

@@ -314,6 +314,9 @@ impl CacheForwarder<'_> {
         client_range: Option<&Range<u64>>,
     ) -> Result<Option<CacheFillTap>, MissReason> {
         self.select_key_for_response();
+        if self.has_part_etag() {
+            return Err(MissReason::UnknownRange);
+        }
         let fill = self.start_fill(end, client_range);
         let is_overtaken = self.evict_if_overtaken();
         let fill = fill.map(|fill| fill.filter(|_| !is_overtaken));

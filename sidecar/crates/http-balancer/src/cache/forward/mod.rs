@@ -27,9 +27,18 @@ use sidecar_http_types::{
 use sidecar_s3_cache::CacheKey;
 
 use super::{
-    CacheRequest, HttpCacheLayer, control::CacheControl, grants::GrantTicket, group::GroupClient,
-    key::split_target, range_readers::ReaderId, reason::MissReason, record::ObjectRecord,
-    request::CacheAction, storage::Storage, stripes::StripedRead, vary::BackendsSalt,
+    CacheRequest, HttpCacheLayer,
+    control::CacheControl,
+    grants::GrantTicket,
+    group::GroupClient,
+    key::{has_part_number, split_target},
+    range_readers::ReaderId,
+    reason::MissReason,
+    record::ObjectRecord,
+    request::CacheAction,
+    storage::Storage,
+    stripes::StripedRead,
+    vary::BackendsSalt,
 };
 use crate::{
     downstream::Downstream,
@@ -249,7 +258,7 @@ impl<'a> CacheForwarder<'a> {
         let exchange = read::fetch(self.upstream, transfer, pinned, FetchMode::Once).await?;
         self.storage.latency.record_origin_response(started_at.elapsed());
         self.has_origin_responded = true;
-        if self.grant_lifetime.is_some() && self.request().method != Method::Other {
+        if self.grant_lifetime.is_some() && self.request().method != Method::Other && !self.has_part_etag() {
             self.report_if_immutable_object_changed();
             self.cache.grants.observe_version(self.primary_key, self.response);
         }
@@ -259,6 +268,20 @@ impl<'a> CacheForwarder<'a> {
             self.cache.grants.revoke(ticket);
         }
         Ok(exchange)
+    }
+
+    /// Returns `true` if the origin has sent a part of the cached version under the part's own ETag, as Ceph does.
+    fn has_part_etag(&self) -> bool {
+        let fields = &self.response.fields;
+        has_part_number(self.request())
+            && self.storage.object_record(&self.key).is_some_and(|record| {
+                record
+                    .version
+                    .last_modified
+                    .as_deref()
+                    .is_some_and(|date| fields.get("last-modified") == Some(date))
+                    && record.version.etag.as_deref() != fields.get("etag")
+            })
     }
 
     fn report_if_immutable_object_changed(&self) {
