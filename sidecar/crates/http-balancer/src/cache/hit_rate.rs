@@ -180,9 +180,10 @@ fn advice_for_obstacle(obstacle: StoreObstacle) -> Advice {
         ),
         StoreObstacle::NoMemory => ("it lacks the memory to store responses", "raise `cache.fillMemory`"),
         StoreObstacle::Slow => ("its store cannot keep up", "use a faster disk or a closer bucket"),
-        StoreObstacle::NoSpace => {
-            ("the data does not fit", "raise `cache.local.capacity`, or `cache.capacity` for a bucket")
-        }
+        StoreObstacle::NoSpace => (
+            "the data does not fit",
+            "raise `cache.local.capacity` (for a bucket, `cache.capacity`), or free space on the disk",
+        ),
     }
 }
 
