@@ -155,9 +155,13 @@ test-faults: ## Load-test the sidecar while injecting backend, network and clien
 	$(CARGO) test --workspace --test faults -- --nocapture
 
 .PHONY: test-s3
-test-s3: build ## Run S3 clients through the sidecar against MinIO
+test-s3: build ## Run S3 clients through the sidecar against MinIO, and a sample of generated reads against an imitation of AWS
 	hack/install-packages rclone openssl iproute2:ip mount util-linux:unshare
 	$(CARGO) test --workspace --test s3
+	e2e/s3-reads/run compare --seed 1 --reads 1500 --sidecar $(DEBUG)/sidecar
+	e2e/s3-reads/run compare --seed 1 --reads 8000 --match 'fault=token-expires -mixture' --sidecar $(DEBUG)/sidecar
+	e2e/s3-reads/run compare --seed 1 --reads 8000 --match 'gcs stored-gzip' --sidecar $(DEBUG)/sidecar
+	e2e/s3-reads/run compare --seed 1 --reads 30000 --match 'ceph part= immutable' --sidecar $(DEBUG)/sidecar
 
 .PHONY: test-protocols
 test-protocols: build ## Test WebSocket, gRPC and ACME clients and a browser with the sidecar, and check instructions per request
@@ -185,6 +189,11 @@ test-failures: build ## Run the whole failure matrix with a random seed, includi
 .PHONY: test-http-caching
 test-http-caching: build ## Run the RFC 9111 suite of cache-tests.fyi under a public prefix (not in `test-all`; needs Node.js and npm)
 	e2e/http-caching/run $(DEBUG)/sidecar
+
+.PHONY: test-s3-reads
+test-s3-reads: ## Compare 100,000 generated reads through the cache with direct ones, with a release build (not in `test-all`)
+	$(CARGO) build --release --workspace --no-default-features --bin sidecar
+	e2e/s3-reads/run compare --reads 100000 --sidecar $(dir $(DEBUG))release/sidecar
 
 .PHONY: test-s3-sdks
 test-s3-sdks: build ## Read through the cache with the AWS SDKs for Java, Go and Python, smart_open and Iceberg, from an imitation of AWS and from SeaweedFS (not in `test-all`)
