@@ -292,7 +292,7 @@ impl CacheForwarder<'_> {
         exchange: UpstreamExchange,
         reason: MissReason,
     ) -> UpstreamExchange {
-        let fill = self.store_response(u64::MAX, None);
+        let fill = self.store_response(None);
         self.record_miss(reason, fill.as_ref().err().copied());
         let fill = match fill {
             Ok(fill) => fill,
@@ -306,18 +306,17 @@ impl CacheForwarder<'_> {
         self.plan_origin_body(exchange, fill)
     }
 
-    /// Applies the origin's response to the cache, and starts storing its bytes up to the object offset `end`.
+    /// Applies the origin's response to the cache, and starts storing its bytes.
     /// If the response is only a gap, `client_range` is what the client reads.
     pub(super) fn store_response(
         &mut self,
-        end: u64,
         client_range: Option<&Range<u64>>,
     ) -> Result<Option<CacheFillTap>, MissReason> {
         self.select_key_for_response();
         if self.has_part_etag() {
             return Err(MissReason::UnknownRange);
         }
-        let fill = self.start_fill(end, client_range);
+        let fill = self.start_fill(client_range);
         let is_overtaken = self.evict_if_overtaken();
         let fill = fill.map(|fill| fill.filter(|_| !is_overtaken));
         let is_filling = matches!(fill, Ok(Some(_)));
@@ -346,11 +345,7 @@ impl CacheForwarder<'_> {
     }
 
     /// Starts storing the origin's response, if it is cacheable.
-    fn start_fill(
-        &self,
-        end: u64,
-        client_range: Option<&Range<u64>>,
-    ) -> Result<Option<CacheFillTap>, MissReason> {
+    fn start_fill(&self, client_range: Option<&Range<u64>>) -> Result<Option<CacheFillTap>, MissReason> {
         let now = SystemTime::now();
         let request = self.request();
         let policy = StoragePolicy {
@@ -364,7 +359,7 @@ impl CacheForwarder<'_> {
             VersionMetadata::from_cacheable_response(request, self.response, &policy, now)?;
         Ok(self.storage.start_fill(
             self.key,
-            self.local_part(&version, range.start..range.end.min(end)),
+            self.local_part(&version, range.clone()),
             client_range.unwrap_or(&range),
             self.is_public,
             self.response.status == 206,

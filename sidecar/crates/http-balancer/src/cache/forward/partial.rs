@@ -100,7 +100,7 @@ impl CacheForwarder<'_> {
         let requests = join_all(gaps[1..].iter().map(|gap| background.request_part(&plan.resume, gap)));
         let answers = self.client.deadlines.with_total_timeout(requests).await?;
         let others: Vec<_> = answers.into_iter().map(Result::ok).collect::<Option<_>>()?;
-        let fill = self.store_response(gaps[0].end, Some(&plan.resume.range)).unwrap_or_default();
+        let fill = self.store_response(Some(&plan.resume.range)).unwrap_or_default();
         let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
         fill.iter().for_each(|fill| spans.adopt(fill));
         plan.add_response(OpenResponse::new(
@@ -164,8 +164,8 @@ impl CacheForwarder<'_> {
                 return exchange;
             }
             let draft = self.origin_resume_plan(&origin).map(|resume| self.plan_body(&record, resume));
-            if let Some(tail) = draft.as_ref().and_then(|(plan, spans)| plan.planner.stored_tail(&**spans)) {
-                let fill = self.store_response(tail, None).unwrap_or_default();
+            if draft.as_ref().is_some_and(|(plan, spans)| plan.planner.has_stored_tail(&**spans)) {
+                let fill = self.store_response(None).unwrap_or_default();
                 let is_stored = fill.as_ref().is_some_and(CacheFillTap::is_storing);
                 self.response.add_header("Cache-Status", compose::partial_hit_status(is_stored));
                 self.record_miss(MissReason::PartlyCached, None);

@@ -43,6 +43,18 @@ async fn java_and_other_clients_share_bytes() {
 }
 
 #[tokio::test]
+async fn client_that_wants_stored_checksums_keeps_bytes() {
+    const CHECKSUMS: &str = "x-amz-checksum-mode: ENABLED\r\n";
+    let (cached, _directory) = CacheFixture::on_disk(json!({})).await;
+    cached.put(PATH, pattern(2 << 20));
+    cached.request("alice", PATH, JAVA).await;
+    cached.request_until(PATH, &[304]).await;
+    for statuses in [[200], [304]] {
+        assert_eq!(cached.origin_statuses("alice", PATH, CHECKSUMS).await, statuses);
+    }
+}
+
+#[tokio::test]
 async fn wrong_checksum_aborts_response_and_is_not_stored() {
     let (cached, _directory) = CacheFixture::on_disk(json!({})).await;
     let content = pattern(LENGTH);

@@ -173,16 +173,11 @@ impl ReadPlanner {
         gaps
     }
 
-    /// Returns the offset from which the cache has the rest, if that is worth closing a response for.
-    pub(crate) fn stored_tail(&self, spans: &dyn Spans) -> Option<u64> {
-        let mut offset = self.position;
-        loop {
-            let span = self.find_span(spans, offset..self.end, SpanKind::Stored)?;
-            if span.end == self.end {
-                return (span.end - span.start >= MIN_SPAN_BYTES).then_some(span.start);
-            }
-            offset = span.end;
-        }
+    /// Returns `true` if the cache has enough of the end for a response to be closed early.
+    pub(crate) fn has_stored_tail(&self, spans: &dyn Spans) -> bool {
+        let tail = self.end.saturating_sub(MIN_SPAN_BYTES)..self.end;
+        self.end - self.position >= MIN_SPAN_BYTES
+            && self.find_span(spans, tail.clone(), SpanKind::Stored) == Some(tail)
     }
 
     pub(crate) fn next_step(&self, spans: &dyn Spans) -> Step {
