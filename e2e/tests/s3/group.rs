@@ -263,6 +263,34 @@ async fn group_authorizes_read_once() -> Result<()> {
 }
 
 #[tokio::test]
+async fn open_range_finds_stripes_of_whole_read() -> Result<()> {
+    const LENGTH: usize = 16 * MIB;
+    const READER: usize = 4;
+    let mut group = Group::new("group-open-range", 4, 2, LENGTH).await?;
+    group.reads_whole_objects = true;
+    group.start_members(4, &json!({"timeout": LONG_TIMEOUT, "local": {"capacity": "12Mi"}}));
+    group.start_members(1, &json!({"timeout": LONG_TIMEOUT, "local": {"capacity": 0}}));
+    let read_from = async |member: usize, object: usize, start: usize| {
+        let request = group.members[member].1.get_object().bucket(BUCKET).key(object.to_string());
+        let body = request.range(format!("bytes={start}-")).send().await?.body.collect().await?;
+        ensure!(body.into_bytes() == group.content[object..][start..LENGTH]);
+        Ok(())
+    };
+    group.read(READER, 0, 0..LENGTH).await?;
+    let cold_mib = group.origin_mib();
+    for member in 0..=READER {
+        read_from(member, 0, member * MIB).await?;
+    }
+    // Only the error documents of the access probes are new.
+    ensure!(group.origin_mib() < cold_mib + 0.1, "the origin sent {} MiB", group.origin_mib());
+    // The group has only the first two stripes of this object.
+    for start in [0, 4 * MIB] {
+        group.read(0, 1, start..start + 4 * MIB).await?;
+    }
+    read_from(READER, 1, 0).await
+}
+
+#[tokio::test]
 async fn owner_fetches_only_gaps_with_fill_key() -> Result<()> {
     let mut group = Group::new("group-fill", 3, 1, 8 * MIB).await?;
     group.start_members(3, &group.with_fill_key(json!({"timeout": LONG_TIMEOUT})));

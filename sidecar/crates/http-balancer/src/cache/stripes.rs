@@ -28,7 +28,7 @@ const MAX_VOUCHERS: usize = 2;
 /// A secret of the client's sidecar. With it, the origin has to authorize a read only once.
 pub(super) type ReadId = [u8; 16];
 
-/// The GET of a whole object that may be spread over the group, and this sidecar's part in it.
+/// The GET of a whole object or an open range that may be spread over the group, and this sidecar's part in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StripedRead {
     pub(super) id: ReadId,
@@ -61,8 +61,8 @@ impl StripedRead {
         }
     }
 
-    /// Continues with the stripe that another sidecar asks for.
-    pub(super) fn for_later_stripe(id: ReadId, request: &RequestHead) -> Self {
+    /// Takes part in the read of a range, which ends with a stripe only if another sidecar asks for that.
+    pub(super) fn for_range(id: ReadId, request: &RequestHead) -> Self {
         Self {
             id,
             stripe_end: parse_header(&request.fields, STRIPE_HEADER).unwrap_or(u64::MAX),
@@ -78,6 +78,14 @@ impl StripedRead {
 
 pub(super) fn read_header_line(id: ReadId) -> String {
     format!("{READ_HEADER}: {}\r\n", hex::encode(id))
+}
+
+pub(super) fn pause_header_line() -> String {
+    format!("{PAUSE_HEADER}: ?1\r\n")
+}
+
+pub(super) fn voucher_header_line(member: SocketAddr) -> String {
+    format!("{VOUCHER_HEADER}: {member}\r\n")
 }
 
 /// Returns the length of the stripes for a disk. A reader has none.

@@ -3,12 +3,13 @@
 //! A member may answer the GET of a large object with only its first stripe. The client's sidecar then gets the
 //! [others](super::remote_stripes) from their owners.
 
-use std::{net::SocketAddr, ops::Range, rc::Rc, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{ops::Range, rc::Rc, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use sidecar_http_types::message::{Framing, HeaderFields, ResponseHead};
 
 use super::{
     CacheForwarder,
+    remote_spans::RemoteSpans,
     remote_stripes::{GroupRead, RemoteStripes, member_response},
     serve::ServeReason,
 };
@@ -18,7 +19,9 @@ use crate::{
         key,
         request::{CacheAction, RequestedRange},
         storage::ReadMode,
-        stripes::{PAUSE_HEADER, STRIPE_HEADER, StripedRead, parse_offset, read_header_line},
+        stripes::{
+            PAUSE_HEADER, STRIPE_HEADER, StripedRead, parse_offset, pause_header_line, read_header_line,
+        },
         version::VersionMetadata,
     },
     upstream::{
@@ -43,13 +46,16 @@ impl CacheForwarder<'_> {
         let has_one_etag = key::is_signed(request)
             || self.upstream_request.signers.is_some()
             || self.upstream.backends().picker.backends.len() == 1;
-        if action == CacheAction::Read(RequestedRange::Full)
-            && has_one_etag
-            && can_use_if_match(request)
-            && !request.signature().covers(b"range")
-        {
-            self.striped_read = client.group.start_striped_read();
-        }
+        self.striped_read = match action {
+            _ if !has_one_etag || !can_use_if_match(request) => None,
+            CacheAction::Read(RequestedRange::Full) if !request.signature().covers(b"range") => {
+                client.group.start_striped_read()
+            }
+            CacheAction::Read(RequestedRange::FirstToLast(..)) => {
+                StripedRead::random_id().map(|id| StripedRead::for_range(id, request))
+            }
+            _ => None,
+        };
     }
 
     fn group_read(&self, client: &Rc<GroupClient>) -> GroupRead {
@@ -58,8 +64,7 @@ impl CacheForwarder<'_> {
         let max_age = self.grant_lifetime.map(|age| written_at.map_or(age, |at| age.min(at.elapsed())));
         let max_age = max_age.map(|age| format!("{MAX_AGE_HEADER}: {}\r\n", age.as_millis()));
         let read = self.striped_read.map(|read| read_header_line(read.id));
-        let lines =
-            [Some(client.group.id.header_line()), Some(format!("{PAUSE_HEADER}: ?1\r\n")), max_age, read];
+        let lines = [Some(client.group.id.header_line()), max_age, read];
         GroupRead {
             client: Rc::clone(client),
             key: self.primary_key,
@@ -89,7 +94,9 @@ impl CacheForwarder<'_> {
             request: self.upstream_request,
             response: self.response,
         };
-        let Some(exchange) = read.send(connection, transfer, None).await? else { return Ok(None) };
+        let Some(exchange) = read.send(connection, transfer, &pause_header_line(), true).await? else {
+            return Ok(None);
+        };
         let Some(exchange) = self.plan_member_body(exchange) else { return Ok(None) };
         let is_storable = self.response.fields.strong_etag().is_some()
             && matches!(self.response.framing, Framing::Length(_));
@@ -116,7 +123,7 @@ impl CacheForwarder<'_> {
         (plan.planner.boundary, plan.pause) =
             match names.map(|name| parse_offset(self.response, name, &range)) {
                 [Some(stripe_end), _] if self.striped_read.is_some() => (stripe_end, Pause::Close),
-                [None, Some(offset)] => (offset, Pause::ForClient),
+                [None, Some(offset)] => (offset, Pause::ForClient(None)),
                 _ => return None,
             };
         plan.add_response(member_response(exchange, self.response, range));
@@ -135,22 +142,31 @@ impl CacheForwarder<'_> {
     /// Remembers that this sidecar has served a stripe, so that it can vouch for the others.
     pub(super) fn record_authorized_read(&self, read: StripedRead, exchange: &mut UpstreamExchange) {
         let request = self.request();
-        let is_split =
-            request.fields.get("range").is_some() || exchange.plan_mut().is_some_and(|plan| is_stripe(plan));
+        let is_split = request.fields.get(STRIPE_HEADER).is_some()
+            || exchange.plan_mut().is_some_and(|plan| plan.has_boundary());
+        // A presigned URL may have been issued for one range only.
+        let is_limited = key::is_presigned(request) && request.signature().covers(b"range");
         if is_split
+            && !is_limited
             && matches!(self.response.status, 200 | 206)
             && self.first_member.is_none()
-            && !request.signature().covers(b"range")
             && let Some(etag) = self.response.fields.strong_etag()
         {
             self.cache.authorized_reads.record(read.id, self.primary_key, EtagDigest::new(etag));
         }
     }
 
-    /// Arranges for the stripes after the first. Returns `false` if the group cannot provide them.
+    /// Arranges for the bytes beyond the plan's boundary. Returns `false` if the group cannot provide the stripes.
     pub(super) async fn continue_in_group(&mut self, plan: &mut BodyPlan) -> Result<bool, ForwardError> {
-        let Some(client) = self.group.as_ref().filter(|_| is_stripe(plan)) else { return Ok(true) };
-        let voucher: Option<SocketAddr> = self.first_member.or_else(|| client.group.local_address());
+        let Some(client) = self.group.as_ref().filter(|_| self.striped_read.is_some() && plan.has_boundary())
+        else {
+            return Ok(true);
+        };
+        let voucher = self.first_member.or_else(|| client.group.local_address());
+        if !is_stripe(plan) {
+            plan.pause = Pause::ForClient(Some(Box::new(RemoteSpans::new(self.group_read(client), voucher))));
+            return Ok(true);
+        }
         let mut stripes = RemoteStripes::new(
             self.group_read(client),
             plan.planner.boundary,
@@ -177,7 +193,7 @@ impl CacheForwarder<'_> {
         if is_stripe {
             self.response.add_header(STRIPE_HEADER, &boundary.to_string());
         }
-        if can_pause && boundary < plan.resume.range.end && (!is_stripe || plan.planner.has_tail()) {
+        if can_pause && plan.has_boundary() && (!is_stripe || plan.planner.has_tail()) {
             plan.pause = Pause::ForSidecar;
             self.response.add_header(PAUSE_HEADER, &boundary.to_string());
         }
@@ -192,7 +208,8 @@ impl CacheForwarder<'_> {
             .etag
             .as_deref()
             .filter(|etag| record.version.is_strong && EtagDigest::new(etag) == authorized)?;
-        let pending = self.start_read(&record, ReadMode::Confirmed)?;
+        let pending =
+            self.start_read(&record, ReadMode::Confirmed).or_else(|| self.start_prefix_read(&record))?;
         self.serve(pending, ServeReason::Granted { age: Duration::ZERO, headers: &HeaderFields::default() })
             .await
     }

@@ -9,6 +9,7 @@ mod access_probe;
 mod fetch;
 mod group;
 mod partial;
+mod remote_spans;
 mod remote_stripes;
 mod serve;
 mod write;

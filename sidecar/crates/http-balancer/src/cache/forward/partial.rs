@@ -20,6 +20,7 @@ use crate::{
         record::ObjectRecord,
         request::RequestedRange,
         storage::{CacheFillTap, ReadMode, StoredSpans},
+        stripes::STRIPE_HEADER,
     },
     metrics::CacheResult,
     upstream::{
@@ -238,7 +239,8 @@ impl CacheForwarder<'_> {
     /// a version whose size and ETag it knows.
     fn is_open_range(&self, record: &ObjectRecord) -> bool {
         let fields = &self.request().fields;
-        match fields.get("range").and_then(RequestedRange::parse).filter(|_| self.striped_read.is_none()) {
+        let is_stripe = fields.get(STRIPE_HEADER).is_some();
+        match fields.get("range").and_then(RequestedRange::parse).filter(|_| !is_stripe) {
             Some(RequestedRange::FirstToLast(_, None)) => true,
             Some(RequestedRange::FirstToLast(_, Some(last))) => {
                 last >= record.version.size.saturating_sub(1) && fields.get("if-match").is_some()

@@ -14,7 +14,10 @@ use crate::{
     cache::{
         group::{EtagDigest, GROUP_HEADER, GroupClient, Lookup, Member, MemberResponse},
         request::RequestedRange,
-        stripes::{PAUSE_HEADER, PROGRESS_HEADER, STRIPE_HEADER, VOUCHER_HEADER, parse_offset},
+        stripes::{
+            PAUSE_HEADER, PROGRESS_HEADER, STRIPE_HEADER, parse_offset, pause_header_line,
+            voucher_header_line,
+        },
     },
     stream::BufferedStream,
     upstream::{
@@ -52,14 +55,15 @@ struct OpenStripe {
 }
 
 impl GroupRead {
-    /// Returns `None` if the member declines or fails. A later stripe has `stripe_lines`.
+    /// Adds header `lines` to the request. Returns `None` if the member declines or fails.
     pub(super) async fn send(
         &self,
         (member, mut stream): (Arc<Member>, BufferedStream),
         Transfer { client, upload, request, response }: Transfer<'_>,
-        stripe_lines: Option<&str>,
+        lines: &str,
+        forward_interim: bool,
     ) -> Result<Option<UpstreamExchange>, ForwardError> {
-        let own_lines = [&self.header_lines, stripe_lines.unwrap_or_default()].concat();
+        let own_lines = [&self.header_lines, lines].concat();
         let extra_lines = &[request.edits.extra_lines, own_lines.as_bytes()].concat();
         stream.write_request(request.request, RequestEdits { extra_lines, ..request.edits });
         let attempt = Attempt {
@@ -68,7 +72,7 @@ impl GroupRead {
             backend: &mut stream,
             request: request.request,
             response,
-            forward_interim: stripe_lines.is_none(),
+            forward_interim,
         };
         let result = tokio::select! {
             biased;
@@ -192,14 +196,13 @@ impl RemoteStripes {
         };
         let address = connection.0.address;
         let stripe = self.stripe_at(start, resume);
-        let vouchers =
-            self.vouchers.iter().flatten().map(|voucher| format!("{VOUCHER_HEADER}: {voucher}\r\n"));
+        let vouchers = self.vouchers.into_iter().flatten().map(voucher_header_line);
         let lines = format!("{STRIPE_HEADER}: {}\r\n{PROGRESS_HEADER}: {sent_bytes}\r\n", stripe.end);
-        let lines: String = vouchers.chain([lines]).collect();
+        let lines: String = vouchers.chain([lines, pause_header_line()]).collect();
         let range = if is_complete { stripe } else { start..resume.range.end };
         let part = resume.request_for(&range, *request);
         let transfer = Transfer { client, upload, request: part.as_upstream_request(), response };
-        let Some(exchange) = self.read.send(connection, transfer, Some(&lines)).await? else {
+        let Some(exchange) = self.read.send(connection, transfer, &lines, false).await? else {
             return Ok(None);
         };
         if resume.match_part(response, &range).is_none() {

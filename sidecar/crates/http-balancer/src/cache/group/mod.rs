@@ -40,9 +40,9 @@ use super::{
 };
 use crate::{context::RequestContext, upstream::read::SpanKind};
 
-/// A member holds a longer range if it has this much of its start. With less, the bytes that a client reads ahead
-/// would draw the next stripe to the same member.
-const HELD_PREFIX_BYTES: u64 = 32 << 20;
+/// A member holds a longer range if it has this fraction of a stripe at its start. With less, the bytes that a client
+/// reads ahead would draw the next stripe to the same member.
+const HELD_STRIPE_DIVISOR: u64 = 4;
 const MAX_UNSHARED_KEYS: usize = 4096;
 
 /// One listener's view of its group.
@@ -113,7 +113,7 @@ impl CacheGroup {
         }
         let held = storage.object_record(&key).and_then(|record| {
             let range = range.resolve(record.version.size)?;
-            let start = range.start..range.end.min(range.start + HELD_PREFIX_BYTES);
+            let start = range.start..range.end.min(range.start + self.stripe_bytes() / HELD_STRIPE_DIVISOR);
             storage.cached_prefix(&record, &start, SpanKind::Shared).filter(|cached| *cached == start)?;
             let is_complete = storage.cached_prefix(&record, &range, SpanKind::Stored) == Some(range);
             Some(record.version.etag.as_deref().filter(|_| is_complete).map(EtagDigest::new))
@@ -132,7 +132,7 @@ impl CacheGroup {
         classified.grant_lifetime = classified.grant_lifetime.min(max_age.map(Duration::from_millis));
         classified.striped_read =
             StripedRead::parse_id(request).map(|id| match request.fields.get("range") {
-                Some(_) => StripedRead::for_later_stripe(id, request),
+                Some(_) => StripedRead::for_range(id, request),
                 None => self.striped_read(id),
             });
         classified.can_pause = request.fields.get(PAUSE_HEADER).is_some();

@@ -32,8 +32,8 @@ use crate::{
     upstream::{
         Upstream, UpstreamExchange, UpstreamRequest,
         read::{
-            BackgroundClient, BodyPlan, FetchMode, OpenResponse, PartError, Pause, ResponseId, ResumePlan,
-            SpanKind, Step, Transfer, request_part,
+            BackgroundClient, BodyPlan, FetchMode, NextStripes, OpenResponse, PartError, Pause, ResponseId,
+            ResumePlan, SpanKind, Step, Transfer, request_part,
         },
     },
 };
@@ -354,31 +354,47 @@ impl<'a> PartRelay<'a> {
 
     async fn cross_boundary(&mut self, plan: &Plan) -> Result<(), NextAction> {
         let pause = mem::replace(&mut plan.borrow_mut().pause, Pause::Close);
-        let resume = plan.borrow().resume.clone();
-        match pause {
-            Pause::ForClient => self.wait_for_client().await?,
-            Pause::ForSidecar if self.wait_for_continue_signal().await => {}
+        let end = plan.borrow().resume.range.end;
+        plan.borrow_mut().planner.boundary = end;
+        let pause = match pause {
+            Pause::ForClient(mut members) => {
+                self.wait_for_client().await?;
+                if let Some(members) = &mut members {
+                    self.hand_over(plan, &mut **members).await?;
+                }
+                Pause::ForClient(members)
+            }
+            Pause::NextStripes(mut stripes) => {
+                self.hand_over(plan, &mut *stripes).await?;
+                Pause::NextStripes(stripes)
+            }
+            Pause::ForSidecar if self.wait_for_continue_signal().await => Pause::ForSidecar,
             Pause::ForSidecar | Pause::Close => {
                 self.client.set_response_in_progress(false);
                 return Err(NextAction::Close);
             }
-            Pause::NextStripes(mut stripes) => {
-                let offset = plan.borrow().planner.position();
-                let transfer = Transfer {
-                    client: self.client,
-                    upload: self.upload,
-                    request: *self.request,
-                    response: self.response,
-                };
-                let handover =
-                    stripes.open(offset, &resume, transfer).await.map_err(|_| NextAction::Disconnected)?;
-                let mut plan = plan.borrow_mut();
-                plan.apply_handover(handover);
-                plan.pause = Pause::NextStripes(stripes);
-                return Ok(());
-            }
+        };
+        plan.borrow_mut().pause = pause;
+        Ok(())
+    }
+
+    /// Lets other members of the group continue the body.
+    async fn hand_over(&mut self, plan: &Plan, members: &mut dyn NextStripes) -> Result<(), NextAction> {
+        let resume = plan.borrow().resume.clone();
+        let offset = plan.borrow().planner.position();
+        let transfer = Transfer {
+            client: self.client,
+            upload: self.upload,
+            request: *self.request,
+            response: self.response,
+        };
+        let mut handover =
+            members.open(offset, &resume, transfer).await.map_err(|_| NextAction::Disconnected)?;
+        for response in handover.responses.iter_mut().filter(|response| response.rest.start < offset) {
+            // The planner closes a response that stays behind.
+            self.skip_to(response, offset).await?;
         }
-        plan.borrow_mut().planner.boundary = resume.range.end;
+        plan.borrow_mut().apply_handover(handover);
         Ok(())
     }
 

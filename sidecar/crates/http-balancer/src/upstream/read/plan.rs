@@ -49,7 +49,7 @@ pub(crate) trait SpanSource: Spans {
 
 /// The other sidecars that have the later stripes of a body.
 pub(crate) trait NextStripes {
-    /// Requests the stripe that starts at `offset`, and the next one that no member has.
+    /// Requests the bytes from `offset` on. A response may start before that.
     fn open<'a>(
         &'a mut self,
         offset: u64,
@@ -67,8 +67,8 @@ pub(crate) struct Handover {
 
 /// What happens when the client reaches the planner's boundary.
 pub(crate) enum Pause {
-    /// The rest is a gap, which is not worth a request until the client has read the bytes before it.
-    ForClient,
+    /// The rest is not worth a request until the client has read the bytes before it. Other members may then have it.
+    ForClient(Option<Box<dyn NextStripes>>),
     /// The client is a sidecar, which asks for the rest if it needs it.
     ForSidecar,
     /// The client is a sidecar that expects no more.
@@ -97,7 +97,7 @@ impl BodyPlan {
         Self {
             planner: ReadPlanner::new(offset..resume.range.end, !resume.is_range_signed),
             resume,
-            pause: Pause::ForClient,
+            pause: Pause::ForClient(None),
             first_span: None,
             cache: None,
             responses: Vec::new(),
@@ -109,6 +109,11 @@ impl BodyPlan {
 
     pub(crate) fn spans(&self) -> &dyn Spans {
         self
+    }
+
+    /// Returns `true` if the body [pauses](Pause) before its end.
+    pub(crate) fn has_boundary(&self) -> bool {
+        self.planner.boundary < self.resume.range.end
     }
 
     /// Returns when the oldest open response was requested from a backend.

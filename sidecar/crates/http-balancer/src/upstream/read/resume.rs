@@ -108,6 +108,11 @@ impl ResumePlan {
         self
     }
 
+    /// Allows changing a signed range, for a request that never reaches the origin.
+    pub(crate) fn with_free_range(self) -> Self {
+        Self { is_range_signed: false, fill_key: None, ..self }
+    }
+
     pub(crate) fn uses_fill_key(&self) -> bool {
         self.fill_key.is_some()
     }
