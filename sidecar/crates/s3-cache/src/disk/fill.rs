@@ -53,7 +53,7 @@ impl DiskFill {
     }
 
     pub fn needs_more_bytes(&self) -> bool {
-        self.offset < self.registration.progress.end
+        self.offset < self.registration.progress.end()
     }
 
     /// Ready unless the caller should let the disk catch up before it reads more of the response.
@@ -131,7 +131,7 @@ impl DiskFill {
     /// if there is no memory. After appending, call [`Self::commit_written_bytes`].
     pub fn write_buffer(&mut self) -> Option<(&mut Vec<u8>, usize)> {
         if self.chunk.is_none() && self.needs_more_bytes() {
-            let length = (self.registration.progress.end - self.offset).min(MAX_CHUNK_BYTES);
+            let length = (self.registration.progress.end() - self.offset).min(MAX_CHUNK_BYTES);
             self.chunk = Chunk::try_new(&self.registration, self.offset, length as usize);
         }
         let chunk = self.chunk.as_mut()?;
@@ -193,11 +193,12 @@ impl DiskFill {
 impl Drop for DiskFill {
     fn drop(&mut self) {
         self.send_chunk();
-        let FillRegistration { store, progress, .. } = &*self.registration;
+        let FillRegistration { store, object, progress } = &*self.registration;
         if self.has_skipped_bytes {
             store.record_abandoned_fill(AbandonReason::NoMemory);
         } else if self.needs_more_bytes() {
-            progress.is_shareable.store(false, Relaxed);
+            progress.end.store(self.offset, Relaxed);
+            object.fill_progressed.notify_waiters();
             if !self.is_finished {
                 store.record_abandoned_fill(AbandonReason::IncompleteBody);
             }

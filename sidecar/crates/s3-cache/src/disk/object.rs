@@ -68,7 +68,8 @@ pub(super) struct FillView {
 
 /// The progress of a response that is being stored. All offsets are within the object.
 pub(super) struct FillProgress {
-    pub(super) end: u64,
+    /// Moves back to the last received byte if the response ends early.
+    pub(super) end: AtomicU64,
     /// The bytes before this offset have arrived from the origin.
     pub(super) received: AtomicU64,
     /// The bytes before this offset have been written or skipped.
@@ -175,7 +176,7 @@ impl DiskObject {
             needs_fill = true;
             let fills =
                 state.fills_covering(offset).filter(|fill| fill.can_be_followed(offset, needed_offset));
-            offset = fills.map(|fill| fill.end).max()?;
+            offset = fills.map(|fill| fill.end()).max()?;
         }
         Some((pins, needs_fill))
     }
@@ -239,7 +240,7 @@ impl DiskObject {
 
     pub(super) fn add_fill(&self, range: Range<u64>) -> Arc<FillProgress> {
         let fill = Arc::new(FillProgress {
-            end: range.end,
+            end: AtomicU64::new(range.end),
             received: AtomicU64::new(range.start),
             written: AtomicU64::new(range.start),
             is_shareable: AtomicBool::new(true),
@@ -354,8 +355,8 @@ impl ObjectState {
     fn available_end(&self, offset: u64, view: FillView) -> Option<u64> {
         let extent = self.extents_from(offset).first().filter(|extent| extent.span.start <= offset);
         let fill_end = |fill: &Arc<FillProgress>| match view.lease_id == Some(fill.lease_id.load(Relaxed)) {
-            true => Some(fill.received.load(Relaxed).min(fill.end)),
-            false => (view.follows_fills && fill.can_be_followed(offset, offset)).then_some(fill.end),
+            true => Some(fill.received.load(Relaxed).min(fill.end())),
+            false => (view.follows_fills && fill.can_be_followed(offset, offset)).then_some(fill.end()),
         };
         extent
             .map(|extent| extent.span.end())
@@ -363,15 +364,19 @@ impl ObjectState {
     }
 
     fn fills_covering(&self, offset: u64) -> impl Iterator<Item = &Arc<FillProgress>> {
-        self.fills.iter().filter(move |fill| (fill.written.load(Relaxed)..fill.end).contains(&offset))
+        self.fills.iter().filter(move |fill| (fill.written.load(Relaxed)..fill.end()).contains(&offset))
     }
 }
 
 impl FillProgress {
+    pub(super) fn end(&self) -> u64 {
+        self.end.load(Relaxed)
+    }
+
     /// Returns `true` if a read at `offset` can rely on the fill. See [`DiskObject::pin`] for `needed_offset`.
     fn can_be_followed(&self, offset: u64, needed_offset: u64) -> bool {
         self.is_shareable.load(Relaxed)
-            && offset.max(needed_offset.min(self.end))
+            && offset.max(needed_offset.min(self.end()))
                 <= self.received.load(Relaxed) + MAX_FILL_DISTANCE_BYTES
     }
 }
