@@ -21,6 +21,7 @@ pub struct DiskLease {
     unread_bytes: u64,
     /// The offset up to which the holder has been told that it can rely on other responses, or 0.
     followed_end: Cell<u64>,
+    is_patient: bool,
 }
 
 impl DiskLease {
@@ -31,6 +32,7 @@ impl DiskLease {
             object,
             unread_bytes: 0,
             followed_end: Cell::new(0),
+            is_patient: false,
         }
     }
 
@@ -41,6 +43,12 @@ impl DiskLease {
         self.unread_bytes = unread_bytes;
     }
 
+    /// Follows other responses however slow they are, because the holder cannot request the bytes itself. Returns
+    /// `false` if it already does.
+    pub fn follow_slow_fills(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_patient, true)
+    }
+
     /// Marks a fill as the holder's own, so that the lease relies only on the bytes that it has received.
     pub fn adopt(&self, fill: &DiskFill) {
         fill.progress().lease_id.store(self.id(), Relaxed);
@@ -49,7 +57,10 @@ impl DiskLease {
     /// Returns the first span of `range` that is stored. With `follows_fills`, bytes also count that another
     /// response is about to store. That response then learns that it is followed.
     pub fn find_span(&self, range: Range<u64>, follows_fills: bool) -> Option<Range<u64>> {
-        let span = self.object.find_span(range, FillView { lease_id: Some(self.id()), follows_fills })?;
+        let span = self.object.find_span(
+            range,
+            FillView { lease_id: Some(self.id()), follows_fills, is_patient: self.is_patient },
+        )?;
         if follows_fills && span.end > self.followed_end.get() && !self.is_stored(&span) {
             self.object.add_follower(span.end);
             self.object.remove_follower(self.followed_end.replace(span.end));
@@ -63,7 +74,7 @@ impl DiskLease {
 
     /// Starts reading a span that [`Self::find_span`] has returned.
     pub fn read(&self, span: Range<u64>) -> DiskRead {
-        DiskRead::start_leased(&self.store, Arc::clone(&self.object), span)
+        DiskRead::start_leased(&self.store, Arc::clone(&self.object), span, self.is_patient)
     }
 
     fn id(&self) -> usize {

@@ -64,6 +64,8 @@ pub(super) struct FillView {
     pub(super) lease_id: Option<usize>,
     /// Whether other fills count to their end, if they are close.
     pub(super) follows_fills: bool,
+    /// Whether they then also count if they are slow or far behind.
+    pub(super) is_patient: bool,
 }
 
 /// The progress of a response that is being stored. All offsets are within the object.
@@ -74,8 +76,10 @@ pub(super) struct FillProgress {
     pub(super) received: AtomicU64,
     /// The bytes before this offset have been written or skipped.
     pub(super) written: AtomicU64,
-    /// Cleared if the fill skips bytes or is too slow, so that no new read relies on it.
+    /// Cleared if the fill skips or loses bytes, so that no new read relies on it.
     pub(super) is_shareable: AtomicBool,
+    /// Set once a read has timed out on the fill. Only a read without an alternative then follows it.
+    pub(super) is_slow: AtomicBool,
     /// Set by a waiting read, so that the fill does not hold bytes back.
     pub(super) has_waiter: AtomicBool,
     /// Whether the fill's own client has stopped reading.
@@ -184,7 +188,11 @@ impl DiskObject {
     /// Returns the start of `range`, as far as it is stored. With `follows_fills`, bytes also count that are about
     /// to be.
     pub fn prefix(&self, range: Range<u64>, follows_fills: bool) -> Range<u64> {
-        range.start..self.state.read().span_end(&range, FillView { lease_id: None, follows_fills })
+        range.start
+            ..self
+                .state
+                .read()
+                .span_end(&range, FillView { lease_id: None, follows_fills, is_patient: false })
     }
 
     /// Returns the first span of `range` that is available.
@@ -244,6 +252,7 @@ impl DiskObject {
             received: AtomicU64::new(range.start),
             written: AtomicU64::new(range.start),
             is_shareable: AtomicBool::new(true),
+            is_slow: AtomicBool::new(false),
             has_waiter: AtomicBool::new(false),
             is_client_stalled: AtomicBool::new(false),
             demand: AtomicWaker::new(),
@@ -354,9 +363,14 @@ impl ObjectState {
     /// Returns how far the extent or fill that has the byte at `offset` can be read.
     fn available_end(&self, offset: u64, view: FillView) -> Option<u64> {
         let extent = self.extents_from(offset).first().filter(|extent| extent.span.start <= offset);
+        let is_followed = |fill: &FillProgress| {
+            view.follows_fills
+                && (fill.can_be_followed(offset, offset)
+                    || view.is_patient && fill.is_shareable.load(Relaxed))
+        };
         let fill_end = |fill: &Arc<FillProgress>| match view.lease_id == Some(fill.lease_id.load(Relaxed)) {
             true => Some(fill.received.load(Relaxed).min(fill.end())),
-            false => (view.follows_fills && fill.can_be_followed(offset, offset)).then_some(fill.end()),
+            false => is_followed(fill).then_some(fill.end()),
         };
         extent
             .map(|extent| extent.span.end())
@@ -376,6 +390,7 @@ impl FillProgress {
     /// Returns `true` if a read at `offset` can rely on the fill. See [`DiskObject::pin`] for `needed_offset`.
     fn can_be_followed(&self, offset: u64, needed_offset: u64) -> bool {
         self.is_shareable.load(Relaxed)
+            && !self.is_slow.load(Relaxed)
             && offset.max(needed_offset.min(self.end()))
                 <= self.received.load(Relaxed) + MAX_FILL_DISTANCE_BYTES
     }

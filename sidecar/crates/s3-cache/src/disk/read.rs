@@ -73,21 +73,30 @@ impl DiskRead {
         if needs_fill {
             object.add_follower(range.end);
         }
-        let mut read = Self::start_leased(store, object, range);
+        let mut read = Self::start_leased(store, object, range, false);
         read.needs_fill = needs_fill;
         read.can_resume = can_resume;
         read._pins = pins;
         Some(read)
     }
 
-    /// Starts reading bytes that the caller keeps from being evicted.
-    pub(super) fn start_leased(store: &Arc<DiskStore>, object: Arc<DiskObject>, range: Range<u64>) -> Self {
+    /// Starts reading bytes that the caller keeps from being evicted. With `is_patient`, there is no other source.
+    pub(super) fn start_leased(
+        store: &Arc<DiskStore>,
+        object: Arc<DiskObject>,
+        range: Range<u64>,
+        is_patient: bool,
+    ) -> Self {
         Self {
             store: Arc::clone(store),
             object,
             remaining: range,
             can_resume: true,
-            io_timeout: store.io_timeout(),
+            io_timeout: store.io_timeout().max(if is_patient {
+                LAST_RESORT_IO_TIMEOUT
+            } else {
+                Duration::ZERO
+            }),
             _pins: Vec::new(),
             current: None,
             pending: None,
@@ -391,10 +400,11 @@ async fn wait_for_fill(
     let fill = fill.ok_or(StoreError::Missing)?;
     fill.has_waiter.store(true, Relaxed);
     fill.demand.wake();
-    let is_stalled = fill.is_client_stalled.load(Relaxed);
+    // A leased fill does not wait for its client while another read waits for it.
+    let is_stalled = fill.is_client_stalled.load(Relaxed) && fill.lease_id.load(Relaxed) == 0;
     let started_at = Instant::now();
     if timeout(limit, progressed).await.is_err() {
-        fill.is_shareable.store(false, Relaxed);
+        fill.is_slow.store(true, Relaxed);
         return Err(StoreError::TimedOut(limit));
     }
     Ok(WaitOutcome::FillProgressed {

@@ -22,7 +22,10 @@ use crate::{
     },
     metrics::CacheResult,
     stream::CachedBodyStream,
-    upstream::{UpstreamExchange, read::can_use_if_match},
+    upstream::{
+        UpstreamExchange,
+        read::{SpanKind, Spans, can_use_if_match},
+    },
 };
 
 /// A read that is started before it is known whether the cached response may be served.
@@ -260,7 +263,11 @@ impl CacheForwarder<'_> {
         let resume =
             if self.has_origin_responded { self.fill_plan(record) } else { self.resume_plan(record) };
         let Some(resume) = resume else { return is_complete.then_some(exchange) };
-        let (mut plan, _) = self.plan_body(record, resume);
+        let (mut plan, spans) = self.plan_body(record, resume);
+        if needs_fill {
+            // The download must stay open even if this read times out on it.
+            spans.find_span(cached.clone(), SpanKind::Shared);
+        }
         plan.planner.boundary = cached.end;
         plan.first_span = Some((exchange, cached.end));
         Some(UpstreamExchange::from_plan(plan, &self.cache.counters))

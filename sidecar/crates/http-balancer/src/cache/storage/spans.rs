@@ -142,6 +142,10 @@ impl SpanSource for StoredSpans {
         Arc::clone(&self.storage.read_ahead_permits).try_acquire_owned().ok()
     }
 
+    fn follow_slow_downloads(&self) -> bool {
+        self.lease().is_some_and(|mut lease| lease.follow_slow_fills())
+    }
+
     fn discard(&self) {
         self.storage.evict(self.record.object.key());
     }

@@ -331,6 +331,7 @@ impl<'a> PartRelay<'a> {
         {
             Ok(response) => response,
             Err(PartError::ClientDisconnected) => return Err(NextAction::Disconnected),
+            Err(PartError::Failed(_)) if plan.borrow_mut().follow_slow_download() => return Ok(()),
             // This read's other responses may hold all the connections that the backend allows.
             Err(PartError::Failed(AbortCause::NoResponse)) if plan.borrow_mut().close_all() => return Ok(()),
             Err(PartError::Failed(cause)) => return Err(self.abort(cause)),

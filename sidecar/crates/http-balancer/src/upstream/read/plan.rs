@@ -43,6 +43,9 @@ pub(crate) trait SpanSource: Spans {
     /// Allows a download that no client waits for yet.
     fn try_acquire_download(&self) -> Option<OwnedSemaphorePermit>;
 
+    /// Counts other readers' downloads however slow they are. Returns `false` if that changes nothing.
+    fn follow_slow_downloads(&self) -> bool;
+
     /// Forgets the version, because wrong bytes may have been stored.
     fn discard(&self);
 }
@@ -180,6 +183,19 @@ impl BodyPlan {
     pub(crate) fn close(&mut self, id: ResponseId) {
         self.planner.remove_response(id);
         self.take_response(id).into_iter().for_each(OpenResponse::close);
+    }
+
+    /// Goes back to another reader's download that was too slow. Returns `false` if there is none.
+    pub(crate) fn follow_slow_download(&mut self) -> bool {
+        let position = self.planner.position();
+        let is_available = self.cache.as_ref().is_some_and(|cache| {
+            cache.follow_slow_downloads()
+                && cache.find_span(position..position + 1, SpanKind::Shared).is_some()
+        });
+        if is_available {
+            self.planner.forget_cache_failures();
+        }
+        is_available
     }
 
     /// Returns `false` if no response was open.

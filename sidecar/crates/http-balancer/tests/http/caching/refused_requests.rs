@@ -83,6 +83,26 @@ async fn follower_needs_no_request_if_leader_stalls_or_leaves() {
 }
 
 #[tokio::test]
+async fn refused_follower_goes_back_to_stalled_download() {
+    let (cached, _directory) = CacheFixture::on_disk(json!({"timeout": "250ms"})).await;
+    let content = random_bytes(4 * MIB);
+    cached.put(PATH, content.clone());
+    let gate = Arc::new(Semaphore::new(0));
+    cached.origin.state().body_gate = Some(Arc::clone(&gate));
+    let (_leader, _) = begin(&cached, "").await;
+    let (mut follower, head) = begin(&cached, "").await;
+    cached.origin.state().readers.clear();
+    // If the machine is too busy for the cache's timeout, the follower has a response of its own instead.
+    let has_own_response = cached.origin.take_statuses() != [200, 304];
+    let (body, ()) = tokio::join!(follower.receive_body(head), async {
+        wait_until("the follower is refused", || has_own_response || cached.origin.take_statuses() == [403])
+            .await;
+        gate.add_permits(2);
+    });
+    assert!(body.unwrap() == content);
+}
+
+#[tokio::test]
 async fn gap_of_open_range_is_retried_after_throttling() {
     let (cached, content, _directory) = with_object(2 * MIB, &[(0, 1)]).await;
     cached.origin.state().events =

@@ -381,6 +381,11 @@ impl ReadPlanner {
         }
     }
 
+    pub(crate) fn forget_cache_failures(&mut self) {
+        self.unreadable_end = 0;
+        self.failed_follows = 0;
+    }
+
     /// Records a pause while the client is sent a backend's response.
     pub(crate) fn record_pause(&mut self, now: Instant, is_waiting_for_origin: bool) {
         if self.block_bytes.is_some() && !self.pace.is_origin_slow {
