@@ -19,8 +19,12 @@ use self::pace::PaceMeter;
 
 /// A shorter span is downloaded again if using it would cost another request or a connection.
 pub(crate) const MIN_SPAN_BYTES: u64 = 1 << 20;
-/// Replacing a response also wastes what the socket buffers hold, so it must skip this many cached bytes.
-const MIN_SKIPPED_BYTES: u64 = 4 << 20;
+/// About what the socket buffers take of a response, whether or not it is read. Replacing a response must skip this
+/// many cached bytes. A response up to this length is read at once, which frees its connection.
+const SOCKET_BUFFER_BYTES: u64 = 4 << 20;
+/// The total length of the gaps between the first and the last that get their own requests. It limits the
+/// connections that a read holds, and the cost of a client that hangs up.
+const MAX_MIDDLE_GAP_BYTES: u64 = 8 << 20;
 /// The limit on a read's gaps and blocks that are open at a time.
 const MAX_RESPONSES: usize = 8;
 /// Downloads may be ahead of the client by this multiple of what it has read, and at most by the limit.
@@ -165,9 +169,17 @@ impl ReadPlanner {
     /// would save nothing.
     pub(crate) fn gaps(&self, spans: &dyn Spans) -> Vec<Range<u64>> {
         let mut gaps = self.missing_ranges(spans);
-        if let Some(end) = gaps.last().map(|last| last.end).filter(|_| gaps.len() > MAX_RESPONSES) {
-            gaps.truncate(MAX_RESPONSES);
-            gaps[MAX_RESPONSES - 1].end = end;
+        let middle_totals = gaps.iter().skip(1).scan(0, |total, gap| {
+            *total += gap.end - gap.start;
+            Some(*total)
+        });
+        let last = 1 + middle_totals
+            .take(MAX_RESPONSES - 2)
+            .take_while(|total| *total <= MAX_MIDDLE_GAP_BYTES)
+            .count();
+        if let Some(end) = gaps.get(last + 1..).and_then(<[_]>::last).map(|gap| gap.end) {
+            gaps.truncate(last + 1);
+            gaps[last].end = end;
         }
         gaps.retain(|gap| *gap != (self.position..self.local_end));
         gaps
@@ -254,7 +266,7 @@ impl ReadPlanner {
         let is_own = |offset| self.downloaded.iter().any(|own| own.contains(&offset));
         let has_reached_block = is_own(start)
             || self.responses.iter().any(|other| other.start > response.start && other.rest.contains(&start));
-        let is_worthwhile = has_reached_block || missing - start >= MIN_SKIPPED_BYTES;
+        let is_worthwhile = has_reached_block || missing - start >= SOCKET_BUFFER_BYTES;
         (start < missing && missing < end && start < self.local_end && is_worthwhile).then_some(missing..end)
     }
 
@@ -290,7 +302,10 @@ impl ReadPlanner {
     pub(crate) fn read_limit(&self, id: ResponseId) -> u64 {
         let response = self.accepted().find(|response| response.id == id);
         response.filter(|response| response.rest.start >= self.unreadable_end).map_or(0, |response| {
-            self.window_end().max(response.start + (self.position - response.requested_at))
+            match response.rest.end - response.start <= SOCKET_BUFFER_BYTES {
+                true => response.rest.end,
+                false => self.window_end().max(response.start + (self.position - response.requested_at)),
+            }
         })
     }
 

@@ -338,12 +338,14 @@ fn blocks_resume_after_throttling() {
 
 #[test]
 fn many_gaps_share_last_request() {
-    let disk = Disk((0..32).map(|number| 2 * number * MIB..(2 * number + 1) * MIB).collect());
-    let mut planner = ReadPlanner::new(0..64 * MIB, true);
-    planner.local_end = 64 * MIB;
-    let gaps = planner.gaps(&disk);
-    assert_eq!(
-        (gaps.len(), &gaps[0], gaps.last()),
-        (MAX_RESPONSES, &(MIB..2 * MIB), Some(&(15 * MIB..64 * MIB)))
-    );
+    for (unit, count, last_start) in [(MIB, MAX_RESPONSES, 15), (4 * MIB, 4, 7), (10 * MIB, 2, 3)] {
+        let disk = Disk((0..32).map(|number| 2 * number * unit..(2 * number + 1) * unit).collect());
+        let mut planner = ReadPlanner::new(0..64 * unit, true);
+        planner.local_end = 64 * unit;
+        let gaps = planner.gaps(&disk);
+        assert_eq!(
+            (gaps.len(), &gaps[0], gaps.last()),
+            (count, &(unit..2 * unit), Some(&(last_start * unit..64 * unit)))
+        );
+    }
 }
