@@ -51,11 +51,12 @@ def read_cold_and_warm(trial: Trial, reads: list[Read], sdks: list[str]) -> None
         trial.wait_until_stored(layout)
         for read in reads:
             for sdk in sdks:
-                # One manager asks for ranges and the others for parts, whose bytes only the origin can name.
-                if sdk == first or read.operation == "get":
-                    read_warm(trial, sdk, layout, read, f"cached by {first}")
-                else:
+                # Only the origin can name a part's bytes, or a whole object's checksums, which Java does not ask for.
+                needs_headers = read.operation != "get" or read.part or (first == "java" and read == Read(read.key))
+                if sdk != first and needs_headers:
                     trial.compare(sdk, layout, read, f"cached by {first}")
+                    trial.wait_until_stored(layout)
+                read_warm(trial, sdk, layout, read, f"cached by {first}")
             trial.compare(sdks[1], layout, Read(read.key), f"after {first}'s {read}")
         if layout.has_cache() and not layout.bytes_from_cache():
             trial.failures.append(f"nothing that {first} had read came from the cache")

@@ -507,6 +507,10 @@ impl<D> Backend<D> {
     fn is_at_connection_limit(&self) -> bool {
         self.connections.load(SeqCst) >= self.shared.max_connections()
     }
+
+    pub(super) fn max_connections(&self) -> usize {
+        self.shared.max_connections()
+    }
 }
 
 impl<'a, D> SlotWaiterGuard<'a, D> {

@@ -256,6 +256,14 @@ impl<D> BackendPicker<D> {
         hint.hash.map_or_else(|| random(zone::PERMILLE), |hash| (hash % zone::PERMILLE as u64) as usize)
     }
 
+    /// Returns how many optional requests each backend can take. Half of its limits are kept for the others.
+    pub fn spare_requests(&self) -> usize {
+        let spare = |backend: &Backend<D>| {
+            (self.max_requests.min(backend.max_connections()) / 2).saturating_sub(backend.in_flight())
+        };
+        self.backends.iter().map(|backend| spare(backend)).min().unwrap_or(0)
+    }
+
     fn is_at_capacity(&self, index: usize) -> bool {
         self.backends[index].in_flight() >= self.max_requests
     }

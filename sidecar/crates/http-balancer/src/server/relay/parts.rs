@@ -132,7 +132,8 @@ impl<'a> PartRelay<'a> {
     }
 
     async fn send_body_while_downloading(&mut self, plan: &Plan) -> Result<BodyPump, NextAction> {
-        let background = &BackgroundClient::new(self.upstream, *self.request, self.client);
+        let upstream = self.upstream;
+        let background = &BackgroundClient::new(upstream, *self.request, self.client);
         let mut requests = FuturesUnordered::new();
         let mut sending = pin!(self.send_body(plan));
         poll_fn(|context| {
@@ -146,7 +147,7 @@ impl<'a> PartRelay<'a> {
                     plan.finish_shortcut(id, permit, answer);
                 }
                 plan.poll_downloads(context);
-                let Some(shortcuts) = plan.review() else { return Poll::Pending };
+                let Some(shortcuts) = plan.review(upstream) else { return Poll::Pending };
                 for (id, range, permit) in shortcuts {
                     let resume = plan.resume.clone();
                     requests.push(Box::pin(async move {

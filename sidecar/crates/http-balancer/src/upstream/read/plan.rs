@@ -23,7 +23,7 @@ use super::{
 use crate::{
     metrics::AbortCause,
     stream::{BodyTap, PumpError},
-    upstream::{ForwardError, UpstreamExchange},
+    upstream::{ForwardError, Upstream, UpstreamExchange},
 };
 
 /// While downloads run ahead, the planner is consulted after every so many bytes.
@@ -228,7 +228,10 @@ impl BodyPlan {
 
     /// Closes the responses that are no longer needed, and returns the requests to send, each with its permit.
     /// Returns `None` if nothing has changed enough for that.
-    pub(crate) fn review(&mut self) -> Option<Vec<(ResponseId, Range<u64>, Option<OwnedSemaphorePermit>)>> {
+    pub(crate) fn review(
+        &mut self,
+        upstream: &Upstream,
+    ) -> Option<Vec<(ResponseId, Range<u64>, Option<OwnedSemaphorePermit>)>> {
         if !self.is_review_due() {
             return None;
         }
@@ -238,6 +241,7 @@ impl BodyPlan {
         while let Some(shortcut) = self.planner.next_shortcut(self, Instant::now()) {
             let (range, permit) = match shortcut {
                 Shortcut::Replacement(range) => (range, None),
+                Shortcut::Block(_) if requests.len() >= upstream.backends().picker.spare_requests() => break,
                 Shortcut::Block(range) => {
                     match self.cache.as_ref().and_then(|cache| cache.try_acquire_download()) {
                         None => break,

@@ -103,6 +103,20 @@ async fn response_continues_if_blocks_are_refused() {
 }
 
 #[tokio::test]
+async fn blocks_leave_half_of_connection_limit() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut listener = disk_cache_listener(&directory, json!({}));
+    listener.settings.backend_limits = serde_json::from_value(json!({"maxConnections": 6})).unwrap();
+    let cached = CacheFixture::with_listener(MockS3::start().await, listener).await;
+    let content = random_bytes(16 * MIB);
+    cached.put(PATH, content.clone());
+    cached.origin.state().pace = Some(PACE);
+    assert!(cached.request("alice", PATH, "").await.body == content);
+    // A replacement overlaps with the response that it replaces, whose end the origin may notice late.
+    assert!(cached.origin.state().max_concurrent_bodies <= 5);
+}
+
+#[tokio::test]
 async fn blocks_come_from_first_backend() {
     let (cached, content, _directory) = with_slow_origin(24 * MIB, None).await;
     let other = MockOrigin::start(None).await;
