@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use super::{Node, connections::PeerConnection, output::ConnectionId};
+use super::{Node, connections::PeerConnection, merge::MergeOutcome, output::ConnectionId};
 use crate::{
     clock::{Now, Timestamp},
     store::{Digest, EntryId, HashPrefix, Store, TimeWindow},
@@ -477,7 +477,7 @@ impl Round {
     fn apply_fetched_entry(&mut self, node: &mut Node, now: Now, item: &WireEntry<'_>) {
         let watermark = self.watermark.window;
         if let Some(outcome) = node.merge_counter(now, item, watermark) {
-            self.has_rejected_entries |= outcome == super::MergeOutcome::StoreFull;
+            self.has_rejected_entries |= outcome == MergeOutcome::StoreFull;
             self.last_progress_at = now.monotonic;
             return;
         }

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use proptest::prelude::*;
 
-use super::*;
+use super::{merge::MergeOutcome, *};
 use crate::{
     simulation::World,
     store::TimeWindow,

@@ -1,0 +1,100 @@
+//! The initiator side of anti-entropy. See [`Round`] for the state machine.
+
+use super::{Node, output::ConnectionId, round::Round};
+use crate::{
+    clock::{Now, Timestamp},
+    store::Digest,
+    wire::{DigestReply, LowWatermark, NodeInfo, WireEntry},
+};
+
+impl Node {
+    pub(super) fn begin_round(&mut self, now: Now, connection: ConnectionId) {
+        let Some(peer_connection) = self.connections.get_mut(&connection) else { return };
+        peer_connection.last_round_at = Some(now.monotonic);
+        peer_connection.awaiting_reply_since.get_or_insert(now.monotonic);
+        Round::begin(self, now, connection);
+    }
+
+    pub(super) fn handle_start_round_reply(
+        &mut self,
+        now: Now,
+        id: ConnectionId,
+        clock: Timestamp,
+        request_id: u64,
+        info: NodeInfo,
+        root: Option<(Digest, [u64; 16])>,
+    ) {
+        self.connections
+            .get_mut(&id)
+            .into_iter()
+            .for_each(|connection| connection.awaiting_reply_since = None);
+        let Some(round) = self.take_round_awaiting_reply(now, id, request_id) else { return };
+        round.on_start_round_reply(self, now, clock, info, root);
+    }
+
+    pub(super) fn handle_compare_reply(
+        &mut self,
+        now: Now,
+        id: ConnectionId,
+        request_id: u64,
+        watermark: LowWatermark,
+        replies: Vec<DigestReply<'_>>,
+    ) {
+        let Some(round) = self
+            .take_round_awaiting_reply(now, id, request_id)
+            .filter(|round| round.watermark() == watermark)
+        else {
+            return;
+        };
+        round.on_compare_reply(self, now, replies);
+    }
+
+    pub(super) fn handle_fetch_reply(
+        &mut self,
+        now: Now,
+        id: ConnectionId,
+        request_id: u64,
+        watermark: LowWatermark,
+        answered_count: usize,
+        entries: &[WireEntry<'_>],
+    ) {
+        self.connections
+            .get_mut(&id)
+            .into_iter()
+            .for_each(|connection| connection.awaiting_reply_since = None);
+        let Some(round) = self
+            .take_round_awaiting_reply(now, id, request_id)
+            .filter(|round| round.watermark() == watermark)
+        else {
+            return;
+        };
+        round.on_fetch_reply(self, now, answered_count, entries);
+    }
+
+    pub(super) fn handle_upload_ack(
+        &mut self,
+        now: Now,
+        id: ConnectionId,
+        request_id: u64,
+        watermark: LowWatermark,
+        rejected: u64,
+    ) {
+        let Some(round) = self
+            .take_round_awaiting_reply(now, id, request_id)
+            .filter(|round| round.watermark() == watermark)
+        else {
+            return;
+        };
+        round.on_upload_ack(self, now, rejected);
+    }
+
+    fn take_round_awaiting_reply(&mut self, now: Now, id: ConnectionId, request_id: u64) -> Option<Round> {
+        self.rounds.take_round_awaiting_reply(
+            now.monotonic,
+            id,
+            request_id,
+            self.tombstone_collector.watermark(),
+            self.timings.reply_timeout,
+        )
+    }
+}
