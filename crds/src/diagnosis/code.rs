@@ -74,6 +74,7 @@ codes! {
         CallsAbandoned: Warning, "requests-fail", "does not respond in time";
         ConnectionsRefused: Warning, "connection-refused", "refuses or drops connections";
         CacheMisses: Warning, "responses-are-not-cached", "rarely hits";
+        StoreCommandRefused: Warning, "the-key-value-store", "refuses Redis commands";
     }
     Cluster {
         OutOfMemory: Error, "the-sidecar-restarts", "ran out of memory";

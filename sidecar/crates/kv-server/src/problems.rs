@@ -1,6 +1,7 @@
-//! Decides when the store counts as full or as cut off from its peers.
+//! Decides when the store counts as full or as cut off from its peers, and reports the commands that it
+//! refuses.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use crds::{
     diagnosis::{Code, Severity, SidecarProblem},
@@ -18,6 +19,9 @@ const MIN_FULL_DURATION: Duration = Duration::from_secs(3);
 const FAULT_GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// A new pod is listed as a peer while it still pulls its images.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+/// A library may send the refused command only now and then, such as when it connects.
+const REFUSAL_DURATION: Duration = Duration::from_secs(600);
 
 /// Why the store is connected to none of its peers.
 pub(super) enum Isolation {
@@ -37,6 +41,8 @@ pub(super) struct StoreProblems {
     full: Option<SidecarProblem>,
     /// The problem, and the end of its grace period.
     isolation: Option<(SidecarProblem, Instant)>,
+    /// When each kind of Redis command was last refused.
+    refusals: BTreeMap<&'static str, Instant>,
 }
 
 impl StoreProblems {
@@ -104,15 +110,38 @@ impl StoreProblems {
         self.isolation = Some((SidecarProblem { severity, ..problem }, due_at));
     }
 
+    pub(super) fn record_refusal(&mut self, command: &'static str) {
+        let previous = self.refusals.insert(command, Instant::now());
+        if previous.is_none_or(|time| time.elapsed() >= REFUSAL_DURATION) {
+            tracing::warn!(command, "refused a Redis command; its client may ignore the error");
+        }
+    }
+
+    fn refusal_problem(&self) -> Option<SidecarProblem> {
+        let recent = self.refusals.iter().filter(|(_, time)| time.elapsed() < REFUSAL_DURATION);
+        let commands: Vec<&str> = recent.map(|(command, _)| *command).collect();
+        (!commands.is_empty()).then(|| {
+            let message = format!(
+                "the key-value store has refused Redis commands ({}), and libraries that ignore the error may \
+                 skip a rate limit, a lock or a write",
+                commands.join(", ")
+            );
+            let fix = "turn off the feature of the library that sends them, or point it at a Redis server";
+            SidecarProblem::new(Code::StoreCommandRefused, SUBJECT, message, fix)
+        })
+    }
+
     /// Returns all problems, including an isolation that may be part of a rollout.
     pub(super) fn current(&self) -> Vec<SidecarProblem> {
-        self.full.iter().chain(self.isolation.as_ref().map(|(problem, _)| problem)).cloned().collect()
+        let isolation = self.isolation.as_ref().map(|(problem, _)| problem);
+        self.full.iter().chain(isolation).cloned().chain(self.refusal_problem()).collect()
     }
 
     /// Returns the problems that have outlasted their grace period.
     pub(super) fn lasting(&self) -> Vec<SidecarProblem> {
         let isolation = self.isolation.as_ref().filter(|(_, due_at)| Instant::now() >= *due_at);
-        self.full.iter().chain(isolation.map(|(problem, _)| problem)).cloned().collect()
+        let isolation = isolation.map(|(problem, _)| problem);
+        self.full.iter().chain(isolation).cloned().chain(self.refusal_problem()).collect()
     }
 }
 
@@ -147,6 +176,19 @@ mod tests {
                 advance(delay).await;
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_command_is_named_until_it_stops() {
+        let mut problems = StoreProblems::default();
+        problems.record_refusal("sadd");
+        advance(REFUSAL_DURATION / 2).await;
+        problems.record_refusal("lpush");
+        for expected in ["(lpush, sadd)", "(lpush)"] {
+            assert!(problems.lasting()[0].message.contains(expected), "{problems:?}");
+            advance(REFUSAL_DURATION / 2).await;
+        }
+        assert_eq!(problems.current(), []);
     }
 
     #[tokio::test(start_paused = true)]

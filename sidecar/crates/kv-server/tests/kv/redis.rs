@@ -57,6 +57,18 @@ async fn unsupported_command_explains_and_aborts_transaction() {
 }
 
 #[tokio::test]
+async fn status_names_refused_commands_but_no_probe_or_other_input() {
+    let (store, client) = start(TestStore::with_config).await;
+    let replies = run(client, &["SADD a b", "hunter2", "CONFIG GET save"]).await;
+    assert_eq!((replies.matches("-NOPERM").count(), replies.matches("-ERR").count()), (2, 1), "{replies}");
+    let status = store.request("GET /status", "", "").await.body;
+    assert!(
+        status.contains("StoreCommandRefused") && status.contains("(an unknown command, sadd)"),
+        "{status}"
+    );
+}
+
+#[tokio::test]
 async fn malformed_input_ends_connection_with_error() {
     for (input, error) in [
         ("POST / HTTP/1.1\r\nHost: localhost\r\n\r\n", "send HTTP requests to"),

@@ -10,6 +10,7 @@ use super::{
     expiry::{self, TimeFormat, expire},
     handshake, keys,
     strings::{self, set},
+    unsupported,
 };
 use crate::metrics::Operation::{self, Delete, Get, List, Put};
 
@@ -100,7 +101,7 @@ impl Command {
     /// Looks up a command, and checks its keys and the number of its arguments.
     pub(super) fn find(name: &[u8], arguments: Arguments<'_>) -> Result<&'static Self, Error> {
         let command = COMMANDS.iter().find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()));
-        let command = command.ok_or_else(|| Error::for_unknown_command(name))?;
+        let command = command.ok_or_else(|| unsupported::refuse(name))?;
         if !command.argument_count.contains(&arguments.len()) {
             return Err(Error::Arity(command.name));
         }

@@ -2,6 +2,8 @@
 
 use gossip::WriteError;
 
+use crate::metrics::StoreStats;
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error("ERR Protocol error: {0}")]
@@ -10,11 +12,16 @@ pub(super) enum Error {
         "ERR a command or transaction is limited to 4 MiB and 65536 arguments, and a value to 1 MiB; send less at a time"
     )]
     TooLarge,
+    /// phpredis turns `ERR` into `false`, but raises an exception for `NOPERM`.
     #[error(
-        "ERR unknown command '{0}': this is the sidecar's key-value store, not Redis; it has strings, counters \
-         and expiry, but no scripts, WATCH, hashes, lists, sets, streams or pub/sub"
+        "NOPERM unknown command '{name}': this is the sidecar's key-value store, not Redis; it has strings, \
+         counters and expiry, but no scripts, WATCH, hashes, lists, sets, streams or pub/sub"
     )]
-    Unknown(String),
+    Unknown { name: String, reported_as: &'static str },
+    #[error("ERR unknown command '{0}': this is the sidecar's key-value store, not Redis")]
+    UnknownProbe(&'static str),
+    #[error("NOPERM {message}")]
+    Refused { message: &'static str, reported_as: &'static str },
     #[error("ERR wrong number of arguments for '{0}' command")]
     Arity(&'static str),
     #[error("ERR syntax error")]
@@ -42,8 +49,24 @@ pub(super) enum Error {
 }
 
 impl Error {
-    pub(super) fn for_unknown_command(name: &[u8]) -> Self {
-        Self::Unknown(name[..name.len().min(32)].escape_ascii().to_string())
+    /// Counts the error if operators need to know of it, since libraries often swallow it.
+    pub(super) fn record(&self, stats: &StoreStats) {
+        if let Some(refusal) = self.refusal() {
+            stats.problems.lock().record_refusal(refusal);
+        } else if matches!(self, Self::Full(_)) {
+            stats.record_rejected_write();
+        }
+    }
+
+    /// Names what the store has refused, if Redis would have served it.
+    fn refusal(&self) -> Option<&'static str> {
+        match self {
+            Self::Unknown { reported_as, .. } | Self::Refused { reported_as, .. } => Some(reported_as),
+            Self::TooLarge => Some("an oversized command"),
+            Self::Write(WriteError::KeyTooLarge(_)) => Some("an oversized key"),
+            Self::Write(WriteError::ValueTooLarge(_)) => Some("an oversized value"),
+            _ => None,
+        }
     }
 }
 

@@ -71,7 +71,10 @@ fn set_name(call: &mut Call<'_>, name: &[u8]) -> Outcome {
 pub(super) fn select(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     match integer(arguments[0])? {
         0 => call.reply_ok(),
-        _ => Err(Error::Invalid("DB index is out of range; use database 0 with a key prefix")),
+        _ => Err(Error::Refused {
+            message: "DB index is out of range; use database 0 with a key prefix",
+            reported_as: "select",
+        }),
     }
 }
 

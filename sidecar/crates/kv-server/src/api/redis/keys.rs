@@ -92,7 +92,10 @@ fn next_page<'a>(node: &'a Node, cursor: &mut u64, pattern: &[u8]) -> Result<Vec
 
 fn write_keys(reply: &mut Replies, keys: &[&[u8]]) -> Outcome {
     if reply.output.bytes.len() + keys.iter().map(|key| key.len()).sum::<usize>() > MAX_COMMAND_BYTES {
-        return Err(Error::Invalid("the reply exceeds 4 MiB; use SCAN, and read each reply"));
+        return Err(Error::Refused {
+            message: "the reply exceeds 4 MiB; use SCAN, and read each reply",
+            reported_as: "an oversized list of keys",
+        });
     }
     reply.array(keys.len());
     keys.iter().for_each(|key| reply.string(key));

@@ -14,5 +14,6 @@ mod parser;
 mod reply;
 mod session;
 mod strings;
+mod unsupported;
 
 pub(super) use connection::serve;

@@ -59,6 +59,7 @@ impl Session {
                 Ok(Parsed::Complete(length)) => input.split_at(length),
                 Ok(Parsed::Needs(length)) => return Next::Input(length),
                 Err(error) => {
+                    error.record(store.stats);
                     self.replies.error(&error);
                     return Next::Close;
                 }
@@ -68,6 +69,7 @@ impl Session {
                 Ok(()) => {}
                 Err(Error::NotSynced(_)) if !self.is_sync_overdue => return Next::Sync,
                 Err(error) => {
+                    error.record(store.stats);
                     self.replies.error(&error);
                     if let Some(transaction) = &mut self.transaction {
                         *transaction = Transaction { has_failed: true, ..Transaction::default() };
@@ -141,9 +143,7 @@ impl Session {
         let Self { client, replies, .. } = self;
         let mut call = Call { name: command.name, node: store.node, now: store.now, client, reply: replies };
         if let Err(error) = (command.run)(&mut call, arguments) {
-            if matches!(error, Error::Full(_)) {
-                store.stats.record_rejected_write();
-            }
+            error.record(store.stats);
             replies.output.truncate(start);
             replies.error(&error);
         }

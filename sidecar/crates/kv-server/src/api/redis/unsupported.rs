@@ -1,0 +1,30 @@
+//! The commands of Redis that the store lacks.
+
+use super::error::Error;
+
+/// Clients and exporters try these to learn about a server, and cope with an `ERR`.
+const PROBES: &str = "cluster command config latency memory module role sentinel slowlog";
+
+/// Only these names are reported, because other input may be a secret that was sent to the wrong port.
+const DATA_COMMANDS: &str = "append bitcount bitfield bitop bitpos blmove blmpop blpop brpop brpoplpush bzpopmax \
+    bzpopmin copy dump eval eval_ro evalsha evalsha_ro expiretime fcall function geoadd geosearch getbit getrange \
+    hdel hexists hexpire hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hvals \
+    incrbyfloat lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim move object \
+    pexpiretime pfadd pfcount psubscribe publish pubsub randomkey rename renamenx restore rpop rpoplpush rpush \
+    rpushx sadd scard script sdiff setbit setrange sinter sismember smembers smismember smove sort spop srandmember \
+    srem sscan subscribe sunion swapdb time touch unwatch wait watch xack xadd xgroup xlen xrange xread xreadgroup \
+    zadd zcard zcount zincrby zpopmax zpopmin zrange zrangebyscore zrank zrem zremrangebyrank zremrangebyscore \
+    zrevrange zscan zscore";
+
+/// Returns the error for a command that is not in the store's table.
+pub(super) fn refuse(name: &[u8]) -> Error {
+    let find =
+        |names: &'static str| names.split(' ').find(|known| name.eq_ignore_ascii_case(known.as_bytes()));
+    match find(PROBES) {
+        Some(probe) => Error::UnknownProbe(probe),
+        None => Error::Unknown {
+            name: name[..name.len().min(32)].escape_ascii().to_string(),
+            reported_as: find(DATA_COMMANDS).unwrap_or("an unknown command"),
+        },
+    }
+}
