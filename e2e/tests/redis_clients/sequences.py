@@ -6,7 +6,7 @@ import re
 COMMANDS = [
     *(f"{name} <key>" for name in ["GET", "GETDEL", "GETEX", "STRLEN", "TYPE", "INCR", "DECR", "PERSIST"]),
     *(f"{name} <key> <value>" for name in ["SET", "SETNX", "GETSET", "INCRBY", "DECRBY"]),
-    *(f"{name} <key> <key>" for name in ["MGET", "DEL", "UNLINK", "EXISTS"]),
+    *(f"{name} <key> <key>" for name in ["MGET", "DEL", "UNLINK", "EXISTS", "RENAME", "RENAMENX"]),
     *(f"{name} <key> <value> <key> <value>" for name in ["MSET", "MSETNX"]),
     "SET <key> <value><option><option>",
     "SET <key> <value> EX <ttl><option>",
@@ -25,10 +25,13 @@ COMMANDS = [
     "MSET <key> <value> <key>",
     "ECHO <value>",
     "PING",
+    "SELECT <database>",
+    "DBSIZE",
 ]
 CHOICES = {
     "key": ["a", "b", "c", "a:1", "a*", "ключ"],
     "value": ["0", "1", "-7", "42", "", "text", "01", "+1", "-0", "1.5", str(2**63 - 1), str(-(2**63)), "x" * 3000],
+    "database": ["0", "0", "1", "15"],
     "option": ["", " NX", " xx", " GET", " KEEPTTL", " NOPE"],
     "condition": ["", " NX", " XX", " gt", " LT"],
     "invalid": ["0", "-1", "soon", str(2**63 - 1)],
@@ -46,7 +49,7 @@ def generate(seed: int, count: int) -> list[str]:
             r"<(\w+)>", lambda name: ttls.pop() if name[1] == "ttl" else rng.choice(CHOICES[name[1]]), template
         )
 
-    lines = ["pipeline|FLUSHDB|SELECT 0|MSET " + " ".join(f"f{number} 1" for number in range(2000)) + "|DBSIZE"]
+    lines = ["pipeline|FLUSHALL|SELECT 0|MSET " + " ".join(f"f{number} 1" for number in range(2000)) + "|DBSIZE"]
     for step in range(count):
         lines.append(fill("|".join([rng.choice(["pipeline", "multi"]), *rng.choices(COMMANDS, k=rng.randint(1, 8))])))
         lines.append(fill("pipeline|TTL <key>"))

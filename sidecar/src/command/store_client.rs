@@ -101,11 +101,23 @@ impl StoreClient {
         value: Vec<u8>,
         ttl: Option<crds::units::Duration>,
     ) -> Result<(), StoreClientError> {
+        self.put_in_database(None, key, value, ttl).await
+    }
+
+    /// Like [`Self::put`], but with a `database` the key is in base64.
+    pub(super) async fn put_in_database(
+        &self,
+        database: Option<u8>,
+        key: &str,
+        value: Vec<u8>,
+        ttl: Option<crds::units::Duration>,
+    ) -> Result<(), StoreClientError> {
+        let database = database.map(|database| format!("&database={database}")).unwrap_or_default();
         let ttl = ttl.map(|ttl| format!("&ttl={ttl}")).unwrap_or_default();
         // `Content-Length` is required even for an empty value.
         let request = Request::builder()
             .method(Method::PUT)
-            .uri(format!("/map?k={}{ttl}", percent_encode(key)))
+            .uri(format!("/map?k={}{ttl}{database}", percent_encode(key)))
             .header(header::CONTENT_LENGTH, value.len());
         let response = self.send(request, value.into(), REQUEST_TIMEOUT).await?;
         if response.status.is_success() { Ok(()) } else { Err(response.to_error()) }
@@ -160,12 +172,27 @@ impl StoreClient {
         self.fetch_page(prefix, after, "").await
     }
 
+    /// Lists keys with their values. With a `database`, the keys and the cursor are in base64.
     pub(super) async fn list_values(
         &self,
+        database: Option<u8>,
         prefix: &str,
         after: Option<&str>,
     ) -> Result<KeyPage, StoreClientError> {
-        match self.fetch_page(prefix, after, "&values=true").await {
+        let page = match database {
+            None => self.fetch_page(prefix, after, "&values=true").await,
+            Some(database) => {
+                let prefix = kv_export::Base64(prefix.into()).to_string();
+                self.fetch_page(&prefix, after, &format!("&values=true&database={database}")).await
+            }
+        };
+        match page {
+            // Older stores have no databases.
+            Err(StoreClientError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. })
+                if database.is_some() =>
+            {
+                Ok(KeyPage { keys: Vec::new(), next: None })
+            }
             // Older stores do not know the parameter, and can only list the keys.
             Err(StoreClientError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. }) => {
                 self.list_keys(prefix, after).await

@@ -10,6 +10,7 @@
 
 mod clock;
 mod counter;
+pub mod database;
 mod node;
 #[cfg(test)]
 mod simulation;

@@ -1,6 +1,9 @@
 //! The export format of the key-value store: one JSON object per line, with the value in base64.
 
-use std::io::{self, BufRead, Read};
+use std::{
+    fmt,
+    io::{self, BufRead, Read},
+};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use crds::units::Duration;
@@ -10,6 +13,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 const MAX_KEY_BYTES: usize = 1024;
 const MAX_VALUE_BYTES: usize = 1 << 20;
 
+pub const DATABASE_COUNT: u8 = 16;
+/// The store spends 17 bytes of a key on its database.
+const MAX_DATABASE_KEY_BYTES: usize = MAX_KEY_BYTES - 17;
+
 const MAX_LINE_BYTES: u64 = 2 << 20;
 
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
@@ -17,6 +24,9 @@ const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
+    /// The Redis database of a key that the HTTP API cannot name. If this is set, the key is in base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database: Option<u8>,
     pub key: String,
     pub value: Base64,
     /// The seconds that the key had left when it was exported.
@@ -45,6 +55,10 @@ enum LineError {
     Utf16,
     #[error("the key must have 1 to {MAX_KEY_BYTES} bytes")]
     KeyLength,
+    #[error(
+        "the database must be below {DATABASE_COUNT}, and its key the base64 of up to {MAX_DATABASE_KEY_BYTES} bytes"
+    )]
+    DatabaseKey,
     #[error("the value exceeds {MAX_VALUE_BYTES} bytes")]
     ValueLength,
     #[error("the ttl is zero or too large")]
@@ -87,7 +101,11 @@ impl Record {
         }
         let line = line.strip_prefix(UTF8_BOM).unwrap_or(line);
         let record: Self = serde_json::from_slice(line).map_err(|error| LineError::Syntax(error.column()))?;
-        if !(1..=MAX_KEY_BYTES).contains(&record.key.len()) {
+        let is_database_key =
+            || BASE64_STANDARD.decode(&record.key).is_ok_and(|key| key.len() <= MAX_DATABASE_KEY_BYTES);
+        if record.database.is_some_and(|database| database >= DATABASE_COUNT || !is_database_key()) {
+            Err(LineError::DatabaseKey)
+        } else if record.database.is_none() && !(1..=MAX_KEY_BYTES).contains(&record.key.len()) {
             Err(LineError::KeyLength)
         } else if record.value.0.len() > MAX_VALUE_BYTES {
             Err(LineError::ValueLength)
@@ -96,6 +114,12 @@ impl Record {
         } else {
             Ok(record)
         }
+    }
+}
+
+impl fmt::Display for Base64 {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&BASE64_STANDARD.encode(&self.0))
     }
 }
 

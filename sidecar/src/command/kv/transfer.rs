@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use kv_export::{Base64, Record, read_records};
+use kv_export::{Base64, DATABASE_COUNT, Record, read_records};
 
 use crate::command::store_client::{GetResult, ListedKey, StoreAddressArgs, StoreClient};
 
@@ -39,26 +39,38 @@ pub(super) struct ImportArgs {
 impl ExportArgs {
     pub(super) fn execute(self) -> anyhow::Result<ExitCode> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let store = StoreClient::new(self.store_address.address);
+        let store = StoreClient::new(self.store_address.address.clone());
         let mut output = terminal_output::data_stdout();
+        for database in [None].into_iter().chain((0..DATABASE_COUNT).map(Some)) {
+            runtime.block_on(self.export(&store, database, &mut output))?;
+        }
+        output.flush()?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    async fn export(
+        &self,
+        store: &StoreClient,
+        database: Option<u8>,
+        output: &mut impl Write,
+    ) -> anyhow::Result<()> {
         let mut after = None;
         loop {
-            let page = runtime.block_on(store.list_values(&self.prefix, after.as_deref()))?;
+            let page = store.list_values(database, &self.prefix, after.as_deref()).await?;
             for ListedKey { key, value, ttl } in page.keys.into_iter().filter(|key| key.ttl != Some(0)) {
                 let value = match value {
                     Some(value) => value,
-                    None => match runtime.block_on(store.get(&key, None))? {
+                    None => match store.get(&key, None).await? {
                         GetResult::Value { value, .. } => Base64(value.into()),
                         GetResult::Missing | GetResult::Unchanged => continue,
                     },
                 };
-                Record { key, value, ttl: ttl.map(|ttl| ttl.min(MAX_TTL_SECONDS)) }
-                    .write_line(&mut output)?;
+                Record { database, key, value, ttl: ttl.map(|ttl| ttl.min(MAX_TTL_SECONDS)) }
+                    .write_line(output)?;
             }
             after = page.next;
             if after.is_none() {
-                output.flush()?;
-                return Ok(ExitCode::SUCCESS);
+                return Ok(());
             }
         }
     }
@@ -79,7 +91,7 @@ impl ImportArgs {
         for record in records {
             let ttl = record.ttl_parameter();
             runtime
-                .block_on(store.put(&record.key, record.value.0, ttl))
+                .block_on(store.put_in_database(record.database, &record.key, record.value.0, ttl))
                 .with_context(|| format!("imported only the keys before {:?}", record.key))?;
         }
         writeln!(terminal_output::stdout(), "imported {total}")?;

@@ -21,6 +21,7 @@ use super::{
 use crate::{
     clock::Now,
     counter::{self, Counter},
+    database,
     store::{EntryId, PinnedValue, TimeWindow},
     version::Version,
     wire::Ttl,
@@ -150,7 +151,8 @@ impl Node {
         Ok(Some(WriteReceipt { created: false, version, client_visible_version: version }))
     }
 
-    /// Lists up to `limit` keys that start with `prefix` and sort after `after`, in byte order.
+    /// Lists up to `limit` keys that start with `prefix` and sort after `after`, in byte order. Only an
+    /// [encoded](database) prefix matches encoded keys.
     pub fn list_keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> KeyPage {
         let mut page = KeyPage::default();
         // A key can equal the prefix. That key sorts before all other keys with the prefix.
@@ -160,7 +162,14 @@ impl Node {
             page.keys.push(KeyInfo { key: prefix.to_vec(), version: value.version, size: value.bytes.len() });
         }
         let start = after.map_or(prefix, |after| after.max(prefix));
-        for id in self.store.values_after(Some(start)) {
+        let hides_encoded = !database::is_encoded(prefix);
+        let is_visible = |id: &EntryId| !(hides_encoded && database::is_encoded(self.store.entry(*id).key));
+        let mut ids = self.store.values_after(Some(start));
+        while let Some(id) = ids.next() {
+            if !is_visible(&id) {
+                ids = self.store.values_after(Some(database::AFTER_ENCODED_KEYS));
+                continue;
+            }
             let entry = self.store.entry(id);
             if !entry.key.starts_with(prefix) {
                 break;
@@ -176,6 +185,17 @@ impl Node {
             });
         }
         page
+    }
+
+    /// Iterates in byte order over the keys that start with `prefix`, including encoded ones.
+    pub fn keys_with_prefix(&self, prefix: &[u8]) -> impl Iterator<Item = &[u8]> {
+        let ids = self.store.find_value(prefix).into_iter().chain(self.store.values_after(Some(prefix)));
+        ids.map(|id| self.store.entry(id).key).take_while(move |key| key.starts_with(prefix))
+    }
+
+    /// Iterates over the keys that have a TTL.
+    pub fn expiring_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.expiry.entries().map(|id| self.store.entry(id).key)
     }
 
     /// Returns a batch of keys, and the cursor of the next one. A scan starts and ends with cursor 0, and visits
@@ -215,7 +235,7 @@ impl Node {
         let mut result = ChangeSet { revision: current, changes: Vec::new() };
         let mut seen = BTreeSet::new();
         for (revision, key) in history {
-            if !seen.insert(key) {
+            if database::is_encoded(key) || !seen.insert(key) {
                 continue;
             }
             if result.changes.len() == limit {

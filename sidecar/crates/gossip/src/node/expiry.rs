@@ -129,6 +129,10 @@ impl ExpiryIndex {
             && self.lease(id).is_none_or(|current| current.deadline_ms > lease.deadline_ms)
     }
 
+    pub(super) fn entries(&self) -> impl Iterator<Item = EntryId> {
+        self.leases.keys().copied().map(EntryId::Value)
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         self.leases.len() * LEASE_OVERHEAD_BYTES
     }

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::{
     ApiServer, HandlerOutcome,
     deferred::DeferredResponse,
+    encoded_keys::{format_key, parse_bound, parse_database},
     output::{MAX_BATCH_BYTES, read_pinned},
     reply::{APPLICATION_JSON, ResponseWriter},
     target::{ParameterError, RequestTarget, parse_timeout},
@@ -37,7 +38,7 @@ const VALUE_SLICE_BYTES: usize = 3 * 4096;
 
 /// A `/keys` response, which is serialized in parts as the client reads it.
 pub(super) struct KeyStream {
-    prefix: String,
+    prefix: Vec<u8>,
     after: Option<Vec<u8>>,
     limit: usize,
     listed_count: usize,
@@ -65,7 +66,7 @@ impl KeyStream {
                 self.limit = self.listed_count;
             }
             let count = KEYS_PER_LOOKUP.min(self.limit - self.listed_count);
-            let page = node.list_keys(self.prefix.as_bytes(), self.after.as_deref(), count);
+            let page = node.list_keys(&self.prefix, self.after.as_deref(), count);
             for key in page.keys {
                 if part.len() >= MAX_BATCH_BYTES {
                     return Ok(part);
@@ -75,7 +76,7 @@ impl KeyStream {
                 }
                 let ttl = node.remaining_ttl(now, &key.key);
                 let entry = KeyJson {
-                    key: String::from_utf8_lossy(&key.key),
+                    key: format_key(&key.key),
                     size: key.size,
                     version: key.version.to_string(),
                     ttl: ttl.map(|ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)),
@@ -98,7 +99,7 @@ impl KeyStream {
                 part.push(b']');
                 if let Some(next) = page.next_cursor {
                     part.extend_from_slice(br#","next":"#);
-                    serde_json::to_writer(&mut part, &String::from_utf8_lossy(&next))?;
+                    serde_json::to_writer(&mut part, &format_key(&next))?;
                 }
                 part.extend_from_slice(b"}\n");
                 return Ok(part);
@@ -148,6 +149,7 @@ struct ChangeJson<'a> {
 pub(super) fn handle_keys(target: RequestTarget<'_>, reply: &mut ResponseWriter<'_>) -> HandlerOutcome {
     let mut prefix = Cow::default();
     let mut after = None;
+    let mut database = None;
     let mut includes_values = false;
     let mut limit = DEFAULT_PAGE_SIZE;
     for parameter in target.parameters() {
@@ -155,6 +157,7 @@ pub(super) fn handle_keys(target: RequestTarget<'_>, reply: &mut ResponseWriter<
             match &*name {
                 "prefix" => prefix = value,
                 "after" => after = Some(value),
+                "database" => database = Some(parse_database(&value)?),
                 "values" => {
                     includes_values = value.parse().map_err(|_| ParameterError::InvalidValue {
                         name: "values",
@@ -172,9 +175,16 @@ pub(super) fn handle_keys(target: RequestTarget<'_>, reply: &mut ResponseWriter<
             return HandlerOutcome::Complete;
         }
     }
-    let after = after.map(|after| after.into_owned().into_bytes());
+    let after = after.map(|after| parse_bound(database, &after)).transpose();
+    let (prefix, after) = match (parse_bound(database, &prefix), after) {
+        (Ok(prefix), Ok(after)) => (prefix, after),
+        (Err(error), _) | (_, Err(error)) => {
+            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
+            return HandlerOutcome::Complete;
+        }
+    };
     HandlerOutcome::Keys(KeyStream {
-        prefix: prefix.into_owned(),
+        prefix,
         after,
         limit,
         listed_count: 0,

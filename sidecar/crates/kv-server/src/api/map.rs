@@ -11,6 +11,7 @@ use super::{
     ApiServer, HandlerOutcome,
     conditions::{Precondition, client_version, evaluate_preconditions},
     deferred::DeferredResponse,
+    encoded_keys::{parse_database, parse_key},
     reply::{OCTET_STREAM, ResponseWriter},
     target::{ParameterError, RequestTarget, parse_timeout},
 };
@@ -35,6 +36,7 @@ struct KeyParams<'a> {
     replicas: Option<Replicas>,
     timeout: Option<Duration>,
     ttl: Option<Duration>,
+    database: Option<u8>,
 }
 
 /// Responds with one `key=value` line per existing key, in request order.
@@ -168,7 +170,7 @@ pub(super) fn handle_put(
         reply.write_text(StatusCode::BAD_REQUEST, text);
         return HandlerOutcome::Complete;
     }
-    let KeyParams { keys, replicas, timeout, ttl } = match KeyParams::parse(target) {
+    let KeyParams { keys, replicas, timeout, ttl, database } = match KeyParams::parse_for_put(target) {
         Ok(parameters) => parameters,
         Err(error) => {
             reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
@@ -180,16 +182,20 @@ pub(super) fn handle_put(
         reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, MISSING_KEY_MESSAGE);
         return HandlerOutcome::Complete;
     };
+    let key = match parse_key(database, key) {
+        Ok(key) => key,
+        Err(error) => {
+            reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error);
+            return HandlerOutcome::Complete;
+        }
+    };
     let mut node = api.local_store.node();
-    if evaluate_preconditions(head, node.get(key.as_bytes()).map(|value| value.version))
-        != Precondition::Passed
-    {
+    if evaluate_preconditions(head, node.get(&key).map(|value| value.version)) != Precondition::Passed {
         drop(node);
         write_precondition_failed(reply);
         return HandlerOutcome::Complete;
     }
-    let written =
-        node.put_with_ttl(api.local_store.now(), key.as_bytes(), value, WriteCondition::Always, ttl);
+    let written = node.put_with_ttl(api.local_store.now(), &key, value, WriteCondition::Always, ttl);
     drop(node);
     match written {
         Ok(written) => {
@@ -199,7 +205,7 @@ pub(super) fn handle_put(
             reply.etag_version = Some(etag);
             if let Some(replicas) = replicas {
                 let deadline = Instant::now() + timeout.unwrap_or(DEFAULT_REPLICATION_TIMEOUT);
-                let waits = vec![WriteWait::new(api.local_store.now(), key.as_bytes(), written, replicas)];
+                let waits = vec![WriteWait::new(api.local_store.now(), &key, written, replicas)];
                 return HandlerOutcome::Deferred(DeferredResponse::Replication {
                     waits,
                     etag: Some(etag),
@@ -224,7 +230,7 @@ pub(super) fn handle_increment(
     let amount = if body.is_empty() { Some(1) } else { gossip::parse_integer(body.trim_ascii()) };
     let parameters = KeyParams::parse(target);
     let (key, amount, ttl) = match (&parameters, amount) {
-        (Ok(KeyParams { keys, replicas: None, timeout: None, ttl }), Some(amount)) if keys.len() == 1 => {
+        (Ok(KeyParams { keys, replicas: None, timeout: None, ttl, .. }), Some(amount)) if keys.len() == 1 => {
             (keys[0].as_bytes(), amount, *ttl)
         }
         (Err(error), _) => return reply.write_text(StatusCode::UNPROCESSABLE_ENTITY, error),
@@ -356,6 +362,13 @@ pub(super) fn write_value(
 
 impl<'a> KeyParams<'a> {
     fn parse(target: RequestTarget<'a>) -> Result<Self, ParameterError> {
+        match Self::parse_for_put(target) {
+            Ok(Self { database: Some(_), .. }) => Err(ParameterError::Unknown("database".to_owned())),
+            other => other,
+        }
+    }
+
+    fn parse_for_put(target: RequestTarget<'a>) -> Result<Self, ParameterError> {
         let mut params = Self::default();
         for parameter in target.parameters() {
             let (name, value) = parameter?;
@@ -374,6 +387,7 @@ impl<'a> KeyParams<'a> {
                     params.replicas = Some(Replicas::AtLeast(count.ok_or_else(invalid)?));
                 }
                 "timeout" => params.timeout = Some(parse_timeout(&value)?),
+                "database" => params.database = Some(parse_database(&value)?),
                 "ttl" => params.ttl = Some(parse_ttl(&value)?),
                 _ => return Err(ParameterError::Unknown(name.into_owned())),
             }

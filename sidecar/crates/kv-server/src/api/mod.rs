@@ -7,6 +7,7 @@ mod backends;
 mod conditions;
 mod connection;
 mod deferred;
+mod encoded_keys;
 mod guard;
 mod input;
 mod listing;
@@ -69,6 +70,7 @@ pub(super) struct ApiServer {
     request_head_pool: RefCell<Vec<Box<RequestHead>>>,
     /// Cached `/backends` responses for long-polling clients.
     backends_cache: RefCell<BackendsCache>,
+    redis: redis::ServerState,
 }
 
 /// The outcome of handling a request.
@@ -103,6 +105,7 @@ pub(super) async fn run(
         connection_wakers: RefCell::default(),
         request_head_pool: RefCell::default(),
         backends_cache: RefCell::default(),
+        redis: redis::ServerState::default(),
     });
     let mut connections = JoinSet::new();
     let mut accepting = true;

@@ -30,6 +30,8 @@ pub(super) enum ParameterError {
     InvalidValue { name: &'static str, value: String, expected: &'static str },
     #[error("unknown parameter {0:?}; remove it, or encode & in keys as %26")]
     Unknown(String),
+    #[error("a key is not in base64; encode it, or remove the parameter database")]
+    NotBase64,
 }
 
 impl<'a> RequestTarget<'a> {

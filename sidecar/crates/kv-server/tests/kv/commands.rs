@@ -151,6 +151,20 @@ async fn export_and_import_keep_binary_values_and_ttls() {
 }
 
 #[tokio::test]
+async fn export_and_import_keep_databases_and_binary_keys() {
+    let store = TestStore::start();
+    let lines = [
+        r#"{"key":"a","value":"MA=="}"#,
+        r#"{"database":0,"key":"rO0=","value":"MQ=="}"#,
+        r#"{"database":15,"key":"","value":"Mg=="}"#,
+        r#"{"database":15,"key":"+/8=","value":"Mw=="}"#,
+    ];
+    assert_eq!(import(&store, &lines.join("\n")).await.1, "imported 4 keys\n");
+    let (_, exported, _) = run_cli(&["kv", "export", "--address", &store.address.to_string()]).await;
+    assert_eq!(exported.lines().collect::<Vec<_>>(), lines);
+}
+
+#[tokio::test]
 async fn import_accepts_byte_order_mark_and_names_utf16() {
     let store = TestStore::start();
     let text = "\u{feff}{\"key\":\"a\",\"value\":\"\"}\r\n";
@@ -175,6 +189,8 @@ async fn bad_import_changes_nothing_and_names_line() {
         r#"{"key":"b","val"#,
         r#"{"key":"b"}"#,
         r#"{"key":"","value":""}"#,
+        r#"{"database":16,"key":"YQ==","value":""}"#,
+        r#"{"database":1,"key":"not base64","value":""}"#,
         r#"{"key":"b","value":"not base64"}"#,
         r#"{"key":"b","value":"","tll":1}"#,
         r#"{"key":"b","value":"","ttl":0}"#,

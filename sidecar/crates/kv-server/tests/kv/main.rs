@@ -12,6 +12,7 @@ mod lists;
 mod peers;
 mod problems;
 mod redis;
+mod redis_databases;
 mod restarts;
 mod snapshots;
 mod support;

@@ -5,19 +5,19 @@ use crate::{
     support::{RawClient, TestStore, free_port, with_step_timeout},
 };
 
-async fn start(start_store: impl FnOnce(&str) -> TestStore) -> (TestStore, RawClient) {
+pub(crate) async fn start(start_store: impl FnOnce(&str) -> TestStore) -> (TestStore, RawClient) {
     let port = free_port();
     let store = start_store(&format!("redis: {{port: {port}}}, "));
     (store, RawClient::connect(([127, 0, 0, 1], port).into()).await)
 }
 
-fn encode(command: &str) -> String {
+pub(crate) fn encode(command: &str) -> String {
     let words: Vec<_> = command.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
     format!("*{}\r\n{}", words.len(), words.concat())
 }
 
 /// Sends a pipeline and ends the connection. Returns the replies with spaces for line ends.
-async fn run(mut client: RawClient, commands: &[&str]) -> String {
+pub(crate) async fn run(mut client: RawClient, commands: &[&str]) -> String {
     client.send(&commands.iter().copied().chain(["QUIT"]).map(encode).collect::<String>()).await;
     client.read_to_string().await.strip_suffix("\r\n+OK\r\n").unwrap().replace("\r\n", " ")
 }

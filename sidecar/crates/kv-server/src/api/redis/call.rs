@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use gossip::{Node, Now, WriteCondition, WriteError, parse_integer};
 
-use super::{error::Error, reply::Replies};
-
-/// The sidecar keeps login sessions under this prefix.
-pub(super) const RESERVED_PREFIX: &[u8] = b"sidecar-logins/";
+use super::{error::Error, reply::Replies, state::ServerState};
+use crate::metrics::StoreStats;
 
 pub(super) type Arguments<'a> = &'a [&'a [u8]];
 pub(super) type Outcome = Result<(), Error>;
@@ -16,6 +14,7 @@ pub(super) type Outcome = Result<(), Error>;
 pub(super) struct Client {
     pub(super) id: u32,
     pub(super) name: Vec<u8>,
+    pub(super) database: u8,
     pub(super) has_quit: bool,
     pub(super) waits_for_peers: bool,
     /// The keys that the peers must have before the pending replies are sent.
@@ -28,6 +27,8 @@ pub(super) struct Call<'a> {
     pub(super) now: Now,
     pub(super) client: &'a mut Client,
     pub(super) reply: &'a mut Replies,
+    pub(super) server: &'a ServerState,
+    pub(super) stats: &'a StoreStats,
 }
 
 impl Call<'_> {

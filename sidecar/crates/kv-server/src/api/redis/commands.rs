@@ -1,14 +1,17 @@
 //! The table of commands, and the checks that all of them share.
 
-use std::ops::RangeInclusive;
+use std::{borrow::Cow, ops::RangeInclusive};
 
-use gossip::{Completeness, Node};
+use gossip::{
+    Completeness, Node,
+    database::{self, RESERVED_PREFIX},
+};
 
 use super::{
-    call::{Arguments, Call, Outcome, RESERVED_PREFIX},
+    call::{Arguments, Call, Outcome},
     error::Error,
     expiry::{self, TimeFormat, expire},
-    handshake, keys,
+    handshake, info, keys,
     strings::{self, set},
     unsupported,
 };
@@ -21,7 +24,7 @@ pub(super) struct Command {
     argument_count: RangeInclusive<usize>,
     keys: Keys,
     pub(super) operation: Option<Operation>,
-    pub(super) run: Handler,
+    handler: Handler,
 }
 
 /// Which arguments are keys.
@@ -57,6 +60,8 @@ static COMMANDS: &[Command] = &[
     data("unlink", 1..=MANY, Keys::Each, Delete, keys::delete),
     data("exists", 1..=MANY, Keys::Each, Get, keys::exists),
     data("type", 1..=1, Keys::First, Get, keys::type_of),
+    data("rename", 2..=2, Keys::Each, Put, keys::rename),
+    data("renamenx", 2..=2, Keys::Each, Put, keys::rename_if_absent),
     data("expire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Seconds)),
     data("pexpire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Millis)),
     data("expireat", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::UnixSeconds)),
@@ -67,8 +72,10 @@ static COMMANDS: &[Command] = &[
     data("scan", 1..=MANY, Keys::None, List, keys::scan),
     data("keys", 1..=1, Keys::None, List, keys::list),
     data("dbsize", 0..=0, Keys::None, List, keys::count),
-    data("flushdb", 0..=1, Keys::None, Delete, keys::flush),
-    data("flushall", 0..=1, Keys::None, Delete, keys::flush),
+    data("flushdb", 0..=1, Keys::None, Delete, |call, args| {
+        keys::flush(call, args, Some(call.client.database))
+    }),
+    data("flushall", 0..=1, Keys::None, Delete, |call, args| keys::flush(call, args, None)),
     // The session handles these three where they are valid.
     control("multi", 0..=0, |_, _| Err(Error::Invalid("MULTI calls can not be nested"))),
     control("exec", 0..=0, |_, _| Err(Error::Invalid("EXEC without MULTI"))),
@@ -79,7 +86,7 @@ static COMMANDS: &[Command] = &[
     control("auth", 1..=2, |_, _| Err(handshake::NO_PASSWORD)),
     control("select", 1..=1, handshake::select),
     control("client", 1..=MANY, handshake::client),
-    control("info", 0..=MANY, handshake::info),
+    control("info", 0..=MANY, info::info),
     control("quit", 0..=MANY, handshake::quit),
 ];
 
@@ -90,11 +97,11 @@ const fn data(
     operation: Operation,
     run: Handler,
 ) -> Command {
-    Command { name, argument_count, keys, operation: Some(operation), run }
+    Command { name, argument_count, keys, operation: Some(operation), handler: run }
 }
 
 const fn control(name: &'static str, argument_count: RangeInclusive<usize>, run: Handler) -> Command {
-    Command { name, argument_count, keys: Keys::None, operation: None, run }
+    Command { name, argument_count, keys: Keys::None, operation: None, handler: run }
 }
 
 impl Command {
@@ -105,20 +112,30 @@ impl Command {
         if !command.argument_count.contains(&arguments.len()) {
             return Err(Error::Arity(command.name));
         }
-        for key in command.keys_in(arguments) {
-            if key.starts_with(RESERVED_PREFIX) {
-                return Err(Error::ReservedKey);
-            }
-            // Neither the HTTP API nor an export could name such a key.
-            if !key.is_ascii() && str::from_utf8(key).is_err() {
-                return Err(Error::Invalid("keys must be UTF-8 text; send them as strings"));
-            }
+        if command.keys_in(arguments).any(|key| key.starts_with(RESERVED_PREFIX)) {
+            return Err(Error::ReservedKey);
         }
         Ok(command)
     }
 
+    /// Runs the command. Its handler gets the keys in the form in which they are stored.
+    pub(super) fn run(&self, call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
+        let database = call.client.database;
+        if self.keys_in(arguments).all(|key| database::is_plain(database, key)) {
+            return (self.handler)(call, arguments);
+        }
+        let keys: Vec<Cow<'_, [u8]>> =
+            self.keys_in(arguments).map(|key| database::stored_key(database, key)).collect();
+        let mut arguments = arguments.to_vec();
+        let step = if self.keys == Keys::Pairs { 2 } else { 1 };
+        for (argument, key) in arguments.iter_mut().step_by(step).zip(&keys) {
+            *argument = key;
+        }
+        (self.handler)(call, &arguments)
+    }
+
     /// Returns `false` if the result may depend on keys that the store has yet to receive.
-    pub(super) fn can_run(&self, node: &Node, arguments: Arguments<'_>) -> bool {
+    pub(super) fn can_run(&self, node: &Node, database: u8, arguments: Arguments<'_>) -> bool {
         let completeness = node.completeness();
         if completeness == Completeness::Complete || self.operation.is_none() {
             return true;
@@ -128,7 +145,12 @@ impl Command {
             ("set", [_, _, option, _]) if TimeFormat::from_option(option).is_some() => {
                 completeness == Completeness::Partial
             }
-            _ => self.keys != Keys::None && self.keys_in(arguments).all(|key| node.can_answer_for(key)),
+            _ => {
+                self.keys != Keys::None
+                    && self
+                        .keys_in(arguments)
+                        .all(|key| node.can_answer_for(&database::stored_key(database, key)))
+            }
         }
     }
 

@@ -99,9 +99,12 @@ impl Connection<'_> {
         node.expire_values(now);
         self.session.has_written = node.revision() != revision;
         self.session.client.waits_for_peers = local.redis_waits_for_peers.get() && node.may_have_peers();
+        let server = &self.api.redis;
+        server.client_count.set(self.api.connection_wakers.borrow().len());
         let mut rest = buffer.filled();
-        let next =
-            self.session.process(&mut StoreAccess { node: &mut node, now, stats: &local.stats }, &mut rest);
+        let next = self
+            .session
+            .process(&mut StoreAccess { node: &mut node, now, stats: &local.stats, server }, &mut rest);
         let consumed = buffer.filled().len() - rest.len();
         buffer.consume(consumed);
         self.input.take_if(|buffer| buffer.is_empty());

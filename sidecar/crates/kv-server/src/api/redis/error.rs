@@ -9,7 +9,7 @@ pub(super) enum Error {
     #[error("ERR Protocol error: {0}")]
     Protocol(&'static str),
     #[error(
-        "ERR a command or transaction is limited to 4 MiB and 65536 arguments, and a value to 1 MiB; send less at a time"
+        "ERR a command or transaction is limited to 4 MiB and 262144 arguments, and a value to 1 MiB; send less at a time"
     )]
     TooLarge,
     /// phpredis turns `ERR` into `false`, but raises an exception for `NOPERM`.

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use gossip::{Node, NodeSettings, Now};
 
-use super::session::{Next, Session, StoreAccess};
+use super::{
+    session::{Next, Session, StoreAccess},
+    state::ServerState,
+};
 use crate::metrics::StoreStats;
 
 /// Checks that the replies do not depend on how the input is split, and that HTTP runs no command.
@@ -22,7 +25,8 @@ fn run(mut input: &[u8], read_size: usize) -> Vec<u8> {
     node.set_members(now, [].into(), false);
     let now = Now { monotonic: Duration::from_secs(60), ..now };
     node.tick(now);
-    let mut store = StoreAccess { node: &mut node, now, stats: &StoreStats::default() };
+    let mut store =
+        StoreAccess { node: &mut node, now, stats: &StoreStats::default(), server: &ServerState::default() };
     let mut session = Session::default();
     let mut next = Next::Input(1);
     while let Next::Input(needed) = next

@@ -1,6 +1,6 @@
 //! The commands with which clients set up, check and close a connection.
 
-use gossip::Completeness;
+use gossip::database::DATABASE_COUNT;
 
 use super::{
     call::{Arguments, Call, Outcome, integer},
@@ -8,7 +8,7 @@ use super::{
 };
 
 /// Clients choose their commands by this version, whose options for strings and expiry the store has.
-const REDIS_VERSION: &str = "7.0.0";
+pub(super) const REDIS_VERSION: &str = "7.0.0";
 
 const MAX_CLIENT_NAME_BYTES: usize = 256;
 
@@ -69,24 +69,14 @@ fn set_name(call: &mut Call<'_>, name: &[u8]) -> Outcome {
 }
 
 pub(super) fn select(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    match integer(arguments[0])? {
-        0 => call.reply_ok(),
-        _ => Err(Error::Refused {
-            message: "DB index is out of range; use database 0 with a key prefix",
-            reported_as: "select",
-        }),
-    }
-}
-
-pub(super) fn info(call: &mut Call<'_>, _: Arguments<'_>) -> Outcome {
-    let is_loading = matches!(call.node.completeness(), Completeness::Syncing | Completeness::Rejected);
-    let text = format!(
-        "# Server\r\nredis_version:{REDIS_VERSION}\r\nserver_name:sidecar\r\nredis_mode:standalone\r\n\r\n\
-         # Persistence\r\nloading:{}\r\n\r\n# Replication\r\nrole:master\r\n",
-        u8::from(is_loading)
-    );
-    call.reply.string(text.as_bytes());
-    Ok(())
+    let database = u8::try_from(integer(arguments[0])?).ok().filter(|number| *number < DATABASE_COUNT);
+    // Some clients ignore the error, and would carry on in the wrong database.
+    call.client.has_quit = database.is_none();
+    call.client.database = database.ok_or(Error::Refused {
+        message: "DB index is out of range; use a database from 0 to 15",
+        reported_as: "select of a database above 15",
+    })?;
+    call.reply_ok()
 }
 
 pub(super) fn ping(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {

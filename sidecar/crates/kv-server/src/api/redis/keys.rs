@@ -1,9 +1,12 @@
-//! The commands that find, list and delete keys.
+//! The commands that find, list, rename and delete keys.
 
-use gossip::Node;
+use gossip::{
+    Node,
+    database::{self, RESERVED_PREFIX},
+};
 
 use super::{
-    call::{Arguments, Call, Outcome, RESERVED_PREFIX, integer},
+    call::{Arguments, Call, Outcome, integer},
     error::Error,
     glob,
     parser::MAX_COMMAND_BYTES,
@@ -23,25 +26,55 @@ pub(super) fn type_of(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome 
 }
 
 pub(super) fn delete(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
-    let count = call.node.key_count();
-    keys.iter().try_for_each(|key| call.delete(key))?;
-    call.reply_integer(count - call.node.key_count())
+    let mut count = 0;
+    for key in keys {
+        count += usize::from(call.exists(key));
+        call.delete(key)?;
+    }
+    call.reply_integer(count)
+}
+
+pub(super) fn rename(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
+    move_value(call, keys[0], keys[1])?;
+    call.reply_ok()
+}
+
+pub(super) fn rename_if_absent(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
+    if call.exists(keys[0]) && call.exists(keys[1]) {
+        return call.reply_integer(0);
+    }
+    move_value(call, keys[0], keys[1])?;
+    call.reply_integer(1)
+}
+
+fn move_value(call: &mut Call<'_>, from: &[u8], to: &[u8]) -> Outcome {
+    let value = call.node.get(from).ok_or(Error::Invalid("no such key"))?.bytes.to_vec();
+    if from == to {
+        return Ok(());
+    }
+    call.put(to, &value, call.node.remaining_ttl(call.now, from))?;
+    call.delete(from)
 }
 
 pub(super) fn count(call: &mut Call<'_>, _: Arguments<'_>) -> Outcome {
-    let reserved = call.node.list_keys(RESERVED_PREFIX, None, usize::MAX).keys.len();
-    call.reply_integer(call.node.key_count() - reserved)
+    let count = |prefix: &[u8]| call.node.keys_with_prefix(prefix).count();
+    let plain = if call.client.database == 0 { call.node.key_count() - count(RESERVED_PREFIX) } else { 0 };
+    call.reply_integer(plain + count(&database::encode(call.client.database, b"")))
 }
 
-pub(super) fn flush(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
+/// Empties the database `only`, or all of them.
+pub(super) fn flush(call: &mut Call<'_>, arguments: Arguments<'_>, only: Option<u8>) -> Outcome {
     if !arguments.iter().all(|mode| mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async"))
     {
         return Err(Error::Syntax);
     }
+    let is_flushed =
+        |key: &&[u8]| database::decode(key).is_some_and(|(number, _)| only.is_none_or(|only| only == number));
     let mut cursor = 0;
     loop {
-        let keys: Vec<Box<[u8]>> =
-            next_page(call.node, &mut cursor, b"*")?.into_iter().map(Box::from).collect();
+        let (keys, next) = call.node.scan_keys(cursor);
+        let keys: Vec<Box<[u8]>> = keys.filter(is_flushed).map(Box::from).collect();
+        cursor = next;
         keys.iter().try_for_each(|key| call.delete(key))?;
         if cursor == 0 {
             return call.reply_ok();
@@ -53,7 +86,7 @@ pub(super) fn list(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let mut cursor = 0;
     let mut keys = Vec::new();
     loop {
-        keys.extend(next_page(call.node, &mut cursor, arguments[0])?);
+        keys.extend(next_page(call.node, call.client.database, &mut cursor, arguments[0])?);
         if cursor == 0 {
             return write_keys(call.reply, &keys);
         }
@@ -75,19 +108,25 @@ pub(super) fn scan(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
             _ => return Err(Error::Syntax),
         }
     }
-    let keys = next_page(call.node, &mut cursor, pattern)?;
+    let keys = next_page(call.node, call.client.database, &mut cursor, pattern)?;
     call.reply.array(2);
     call.reply.string(cursor.to_string().as_bytes());
     write_keys(call.reply, if wants_strings { &keys } else { &[] })
 }
 
-fn next_page<'a>(node: &'a Node, cursor: &mut u64, pattern: &[u8]) -> Result<Vec<&'a [u8]>, Error> {
+fn next_page<'a>(
+    node: &'a Node,
+    selected: u8,
+    cursor: &mut u64,
+    pattern: &[u8],
+) -> Result<Vec<&'a [u8]>, Error> {
     if pattern.len() > MAX_PATTERN_BYTES {
         return Err(Error::Invalid("the pattern exceeds 1024 bytes; use a shorter one"));
     }
     let (keys, next) = node.scan_keys(*cursor);
     *cursor = next;
-    Ok(keys.filter(|key| !key.starts_with(RESERVED_PREFIX) && glob::matches(pattern, key)).collect())
+    let keys = keys.filter_map(database::decode).filter(|(number, _)| *number == selected);
+    Ok(keys.map(|(_, key)| key).filter(|key| glob::matches(pattern, key)).collect())
 }
 
 fn write_keys(reply: &mut Replies, keys: &[&[u8]]) -> Outcome {

@@ -9,11 +9,14 @@ mod expiry;
 pub(crate) mod fuzzing;
 mod glob;
 mod handshake;
+mod info;
 mod keys;
 mod parser;
 mod reply;
 mod session;
+mod state;
 mod strings;
 mod unsupported;
 
 pub(super) use connection::serve;
+pub(super) use state::ServerState;

@@ -4,7 +4,7 @@
 use super::error::Error;
 
 pub(super) const MAX_COMMAND_BYTES: usize = 4 << 20;
-pub(super) const MAX_ARGUMENTS: usize = 1 << 16;
+pub(super) const MAX_ARGUMENTS: usize = 1 << 18;
 const MAX_INLINE_BYTES: usize = 4096;
 const MAX_LENGTH_DIGITS: usize = 19;
 

@@ -42,12 +42,16 @@ impl Replies {
         self.output.bytes.extend_from_slice(b"\r\n");
     }
 
-    /// Writes the current value of `key`, or null.
-    pub(super) fn value(&mut self, node: &Node, key: &[u8]) {
-        let Some(value) = node.get(key) else { return self.null() };
+    /// Writes the current value of `key`, or null. Returns whether there is one.
+    pub(super) fn value(&mut self, node: &Node, key: &[u8]) -> bool {
+        let Some(value) = node.get(key) else {
+            self.null();
+            return false;
+        };
         self.number(b'$', value.bytes.len());
         self.output.push_value(node, key, value.bytes);
         self.output.bytes.extend_from_slice(b"\r\n");
+        true
     }
 
     fn number(&mut self, kind: u8, number: impl itoa::Integer) {

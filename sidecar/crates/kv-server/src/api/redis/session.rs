@@ -8,6 +8,7 @@ use super::{
     error::Error,
     parser::{MAX_ARGUMENTS, MAX_COMMAND_BYTES, Parsed, parse},
     reply::Replies,
+    state::ServerState,
 };
 use crate::{
     api::{output::MAX_BATCH_BYTES, sync_gate},
@@ -38,6 +39,7 @@ pub(super) struct StoreAccess<'a> {
     pub(super) node: &'a mut Node,
     pub(super) now: Now,
     pub(super) stats: &'a StoreStats,
+    pub(super) server: &'a ServerState,
 }
 
 /// The next step of a session, once its replies are sent.
@@ -89,7 +91,7 @@ impl Session {
     fn dispatch(&mut self, store: &mut StoreAccess<'_>, words: Arguments<'_>, raw: &[u8]) -> Outcome {
         let [name, arguments @ ..] = words else { return Ok(()) };
         let command = Command::find(name, arguments)?;
-        if !command.can_run(store.node, arguments) {
+        if !command.can_run(store.node, self.client.database, arguments) {
             return Err(Error::NotSynced(sync_gate::explain(store.node)));
         }
         match (command.name, &mut self.transaction) {
@@ -127,7 +129,11 @@ impl Session {
         for command in transaction.commands {
             if let Parsed::Complete(length) = parse(input, &mut words)? {
                 input = &input[length..];
-                self.run(store, command, &words[1..]);
+                if self.client.has_quit {
+                    self.replies.error(&Error::Aborted);
+                } else {
+                    self.run(store, command, &words[1..]);
+                }
             }
         }
         Ok(())
@@ -139,10 +145,19 @@ impl Session {
             store.stats.record_request(operation);
             self.has_written |= matches!(operation, Operation::Put | Operation::Delete);
         }
+        store.server.commands.update(|count| count + 1);
         let start = self.replies.output.bytes.len();
         let Self { client, replies, .. } = self;
-        let mut call = Call { name: command.name, node: store.node, now: store.now, client, reply: replies };
-        if let Err(error) = (command.run)(&mut call, arguments) {
+        let mut call = Call {
+            name: command.name,
+            node: store.node,
+            now: store.now,
+            client,
+            reply: replies,
+            server: store.server,
+            stats: store.stats,
+        };
+        if let Err(error) = command.run(&mut call, arguments) {
             error.record(store.stats);
             replies.output.truncate(start);
             replies.error(&error);

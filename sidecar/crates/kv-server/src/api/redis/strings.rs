@@ -7,7 +7,10 @@ use super::{
 };
 
 pub(super) fn get(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    arguments.iter().for_each(|key| call.reply.value(call.node, key));
+    for key in arguments {
+        let is_hit = call.reply.value(call.node, key);
+        call.server.record_lookup(is_hit);
+    }
     Ok(())
 }
 
@@ -35,7 +38,7 @@ pub(super) fn set(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     };
     let is_allowed = options.must_exist.is_none_or(|must_exist| call.exists(key) == must_exist);
     match (options.returns_previous, is_allowed) {
-        (true, _) => call.reply.value(call.node, key),
+        (true, _) => _ = call.reply.value(call.node, key),
         (false, true) => call.reply.status("OK"),
         (false, false) => call.reply.null(),
     }

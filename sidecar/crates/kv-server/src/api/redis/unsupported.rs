@@ -10,7 +10,7 @@ const DATA_COMMANDS: &str = "append bitcount bitfield bitop bitpos blmove blmpop
     bzpopmin copy dump eval eval_ro evalsha evalsha_ro expiretime fcall function geoadd geosearch getbit getrange \
     hdel hexists hexpire hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hvals \
     incrbyfloat lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim move object \
-    pexpiretime pfadd pfcount psubscribe publish pubsub randomkey rename renamenx restore rpop rpoplpush rpush \
+    pexpiretime pfadd pfcount psubscribe publish pubsub randomkey restore rpop rpoplpush rpush \
     rpushx sadd scard script sdiff setbit setrange sinter sismember smembers smismember smove sort spop srandmember \
     srem sscan subscribe sunion swapdb time touch unwatch wait watch xack xadd xgroup xlen xrange xread xreadgroup \
     zadd zcard zcount zincrby zpopmax zpopmin zrange zrangebyscore zrank zrem zremrangebyrank zremrangebyscore \

@@ -1,0 +1,30 @@
+//! The state that all Redis clients of a store share.
+
+use std::{cell::Cell, time::Duration};
+
+use gossip::database::DATABASE_COUNT;
+
+#[derive(Default)]
+pub(in crate::api) struct ServerState {
+    pub(super) client_count: Cell<usize>,
+    pub(super) commands: Cell<u64>,
+    pub(super) hits: Cell<u64>,
+    pub(super) misses: Cell<u64>,
+    /// The sizes that `INFO` reports, and the monotonic time until which it reuses them.
+    pub(super) database_sizes: Cell<(DatabaseSizes, Duration)>,
+}
+
+impl ServerState {
+    pub(super) fn record_lookup(&self, is_hit: bool) {
+        let counter = if is_hit { &self.hits } else { &self.misses };
+        counter.update(|count| count + 1);
+    }
+}
+
+pub(super) type DatabaseSizes = [DatabaseSize; DATABASE_COUNT as usize];
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct DatabaseSize {
+    pub(super) keys: usize,
+    pub(super) expiring_keys: usize,
+}
