@@ -33,8 +33,20 @@ impl Node {
 
     /// Checks that a tombstone for `key` would fit. A value with a TTL eventually needs one too.
     pub(super) fn check_tombstone_capacity(&mut self, key: &[u8]) -> Result<(), WriteError> {
+        self.check_tombstone_capacity_within(key, self.tombstone_soft_limit())
+    }
+
+    pub(super) fn is_short_of_tombstones(&self) -> bool {
+        self.store.tombstone_bytes() > self.tombstone_soft_limit() / 2
+    }
+
+    pub(super) fn check_tombstone_capacity_within(
+        &mut self,
+        key: &[u8],
+        limit: usize,
+    ) -> Result<(), WriteError> {
         let used = self.store.tombstone_bytes() + self.recently_expired.bytes();
-        let free = self.tombstone_soft_limit().saturating_sub(used);
+        let free = limit.saturating_sub(used);
         if !self.shortages.tombstones.admit(tombstone_size_with_overhead(key), free) {
             let count = self.store.tombstone_count();
             return Err(WriteError::TooManyTombstones { count });
@@ -86,7 +98,7 @@ impl Node {
     }
 
     /// Returns the total size of tombstones, in bytes, above which deletes from clients are rejected.
-    fn tombstone_soft_limit(&self) -> usize {
+    pub(super) fn tombstone_soft_limit(&self) -> usize {
         self.settings.max_size / 5 + self.tombstone_headroom_bytes
     }
 

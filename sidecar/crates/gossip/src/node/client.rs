@@ -125,7 +125,7 @@ impl Node {
     }
 
     /// Deletes a key, even if it has no value here, because an earlier write may still be on its way. Returns
-    /// `None` if no node can have the key. Succeeds even if the size limit for values has been reached.
+    /// `None` if there is nothing to replicate. Succeeds even if the size limit for values has been reached.
     pub fn delete(
         &mut self,
         now: Now,
@@ -138,6 +138,9 @@ impl Node {
         if current.is_none() && (self.is_standalone() || !(1..=MAX_KEY_LEN).contains(&key.len())) {
             return Ok(None);
         }
+        if existing.is_none() && self.is_short_of_tombstones() {
+            return self.delete_missing_key(now, key).map(|()| None);
+        }
         let adds_tombstone = existing.is_none_or(|id| current.is_some() && !self.is_local_only(id));
         if adds_tombstone {
             self.check_tombstone_capacity(key)?;
@@ -149,6 +152,15 @@ impl Node {
             self.apply_local_write(now, existing, key, version, &[], None);
         }
         Ok(Some(WriteReceipt { created: false, version, client_visible_version: version }))
+    }
+
+    /// Deletes a key that this node has never seen, without a lasting tombstone. Like an expired value, it gets
+    /// one only if a peer turns out to have the key, or cannot confirm that it has not.
+    fn delete_missing_key(&mut self, now: Now, key: &[u8]) -> Result<(), WriteError> {
+        self.check_tombstone_capacity_within(key, self.tombstone_soft_limit() / 4 * 3)?;
+        let version = Version::for_tombstone(self.clock.next_timestamp(now), self.settings.boot_id);
+        self.recently_expired.insert(key, version);
+        Ok(())
     }
 
     /// Lists up to `limit` keys that start with `prefix` and sort after `after`, in byte order. Only an

@@ -1,6 +1,7 @@
 //! Deterministic simulation tests. Each run is derived from one seed; replay it with `KV_SEED=n cargo test -p
 //! gossip --lib faults`.
 
+mod caches;
 mod collection;
 mod counters;
 mod faults;
