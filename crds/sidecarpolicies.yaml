@@ -1374,11 +1374,10 @@ spec:
                           pattern: ^https?://([A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([-A-Za-z0-9_]{0,61}[A-Za-z0-9_])?)*\.?|\[(([0-9A-Fa-f]{1,4}:){7}[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,7}:|([0-9A-Fa-f]{1,4}:){1,6}:[0-9A-Fa-f]{1,4}|([0-9A-Fa-f]{1,4}:){1,5}(:[0-9A-Fa-f]{1,4}){2}|([0-9A-Fa-f]{1,4}:){1,4}(:[0-9A-Fa-f]{1,4}){3}|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){4}|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){5}|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){6}|:(:[0-9A-Fa-f]{1,4}){1,7}|::|(([0-9A-Fa-f]{1,4}:){6}|::([0-9A-Fa-f]{1,4}:){0,5}|([0-9A-Fa-f]{1,4}:){1,5}:|([0-9A-Fa-f]{1,4}:){1,4}:[0-9A-Fa-f]{1,4}:|([0-9A-Fa-f]{1,4}:){1,3}(:[0-9A-Fa-f]{1,4}){2}:|([0-9A-Fa-f]{1,4}:){1,2}(:[0-9A-Fa-f]{1,4}){3}:|[0-9A-Fa-f]{1,4}:(:[0-9A-Fa-f]{1,4}){4}:)(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(\.(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3})\])(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5][0-9]{4}|[1-9][0-9]{0,3}))?(/[!$-;=?-\[\]^_a-z~]*)?$
                           type: string
                         fill:
-                          description: Fetches only the missing parts of a signed range, with a key of the sidecar's own.
+                          description: Fetches only the missing parts of a signed range, with a key of the sidecar's own. See the policy reference.
                           nullable: true
                           properties:
                             awsSigv4:
-                              description: The key that signs those requests. See the policy reference.
                               properties:
                                 credentialsSecret:
                                   nullable: true
@@ -3848,6 +3847,15 @@ spec:
                     description: Also serves the store to Redis clients, on loopback.
                     nullable: true
                     properties:
+                      cacheDatabases:
+                        description: Databases, from 0 to 15, whose oldest keys are evicted when the store is full.
+                        items:
+                          maximum: 15.0
+                          minimum: 0.0
+                          type: integer
+                        maxItems: 16
+                        type: array
+                        x-kubernetes-list-type: atomic
                       port:
                         default: 6379
                         description: Port for Redis clients.
@@ -4807,20 +4815,17 @@ spec:
                       - message: 'an IP address bypasses name resolution and cannot be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     keepAlive:
-                      description: 'TCP keepalive: detects dead peers on idle connections.'
+                      description: 'TCP keepalive: detects dead peers on idle connections. See the policy reference.'
                       properties:
                         after:
-                          description: 'Idle time before the first probe. Default: 30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         interval:
-                          description: 'Interval between unanswered probes. Default: 5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         probes:
-                          description: 'Number of unanswered probes that close the connection. Default: 3.'
                           maximum: 100.0
                           minimum: 1.0
                           type: integer

@@ -1553,12 +1553,11 @@ spec:
                           type: string
                         fill:
                           description: Fetches only the missing parts of a signed
-                            range, with a key of the sidecar's own.
+                            range, with a key of the sidecar's own. See the policy
+                            reference.
                           nullable: true
                           properties:
                             awsSigv4:
-                              description: The key that signs those requests. See
-                                the policy reference.
                               properties:
                                 credentialsSecret:
                                   nullable: true
@@ -4344,6 +4343,16 @@ spec:
                     description: Also serves the store to Redis clients, on loopback.
                     nullable: true
                     properties:
+                      cacheDatabases:
+                        description: Databases, from 0 to 15, whose oldest keys are
+                          evicted when the store is full.
+                        items:
+                          maximum: 15
+                          minimum: 0
+                          type: integer
+                        maxItems: 16
+                        type: array
+                        x-kubernetes-list-type: atomic
                       port:
                         default: 6379
                         description: Port for Redis clients.
@@ -5405,23 +5414,18 @@ spec:
                           be captured: use a host name'
                         rule: self.all(name, name.matches('[a-z-]'))
                     keepAlive:
-                      description: 'TCP keepalive: detects dead peers on idle connections.'
+                      description: 'TCP keepalive: detects dead peers on idle connections.
+                        See the policy reference.'
                       properties:
                         after:
-                          description: 'Idle time before the first probe. Default:
-                            30s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         interval:
-                          description: 'Interval between unanswered probes. Default:
-                            5s.'
                           maxLength: 32
                           pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                           type: string
                         probes:
-                          description: 'Number of unanswered probes that close the
-                            connection. Default: 3.'
                           maximum: 100
                           minimum: 1
                           type: integer
@@ -9321,44 +9325,33 @@ spec:
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits.
+                      description: Request rate limits. See the policy reference.
                       items:
                         properties:
                           burst:
-                            description: Maximum burst of requests after an idle period.
-                              Defaults to the value of `requests`.
                             maximum: 100000
                             minimum: 1
                             nullable: true
                             type: integer
                           header:
-                            description: Header that groups requests when `scope`
-                              is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             minLength: 1
                             nullable: true
                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                             type: string
                           name:
-                            description: Name of the limit in responses, metrics and
-                              errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           per:
-                            description: 'Period that `requests` applies to. Default:
-                              1s.'
                             maxLength: 32
                             pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                             type: string
                           requests:
-                            description: Number of requests allowed per period (see
-                              `per`).
                             maximum: 1000000
                             minimum: 1
                             type: integer
                           scope:
-                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -10423,16 +10416,18 @@ spec:
                       x-kubernetes-list-type: map
                     service:
                       description: 'Intercepts traffic to a Service: its DNS names
-                        resolve to this listener, so application URLs need not change.
-                        See the policy reference.'
+                        resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
+                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's
+                            namespace.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -10442,6 +10437,8 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the
+                            target port).
                           maxLength: 63
                           maximum: 65535
                           minimum: 1
@@ -10903,12 +10900,10 @@ spec:
                           type: object
                         identity:
                           description: Uses the sidecar's operator-issued identity
-                            as the certificate.
+                            as the certificate. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`,
-                                or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -10951,11 +10946,12 @@ spec:
                           define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context. See
-                        the policy reference.
+                      description: Traces each request using W3C Trace Context.
                       nullable: true
                       properties:
                         export:
+                          description: Sends a span for each sampled request to an
+                            OpenTelemetry collector. See the policy reference.
                           nullable: true
                           properties:
                             headersSecret:
@@ -11067,6 +11063,8 @@ spec:
                               TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
+                          description: 'Samples one in this many new traces, chosen
+                            at random. Default: 1.'
                           maximum: 1000000
                           minimum: 1
                           type: integer
@@ -11538,6 +11536,14 @@ spec:
                       See the policy reference.
                     nullable: true
                     properties:
+                      cacheDatabases:
+                        items:
+                          maximum: 15
+                          minimum: 0
+                          type: integer
+                        maxItems: 16
+                        type: array
+                        x-kubernetes-list-type: atomic
                       port:
                         default: 6379
                         maximum: 65535

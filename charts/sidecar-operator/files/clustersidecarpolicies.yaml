@@ -2030,39 +2030,33 @@ spec:
                           type: boolean
                       type: object
                     rateLimits:
-                      description: Request rate limits.
+                      description: Request rate limits. See the policy reference.
                       items:
                         properties:
                           burst:
-                            description: Maximum burst of requests after an idle period. Defaults to the value of `requests`.
                             maximum: 100000.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           header:
-                            description: Header that groups requests when `scope` is `Header`, such as `X-Tenant`.
                             maxLength: 128
                             minLength: 1
                             nullable: true
                             pattern: ^[A-Za-z0-9!#$%&'*+.^_|~-]+$
                             type: string
                           name:
-                            description: Name of the limit in responses, metrics and errors.
                             maxLength: 63
                             minLength: 1
                             type: string
                           per:
-                            description: 'Period that `requests` applies to. Default: 1s.'
                             maxLength: 32
                             pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                             type: string
                           requests:
-                            description: Number of requests allowed per period (see `per`).
                             maximum: 1000000.0
                             minimum: 1.0
                             type: integer
                           scope:
-                            description: 'How requests are grouped. Default: Listener.'
                             enum:
                             - Listener
                             - Client
@@ -3067,15 +3061,17 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     service:
-                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change. See the policy reference.'
+                      description: 'Intercepts traffic to a Service: its DNS names resolve to this listener, so application URLs need not change.'
                       nullable: true
                       properties:
                         name:
+                          description: Name of the Service.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
+                          description: Namespace of the Service. Defaults to the policy's namespace.
                           maxLength: 63
                           minLength: 1
                           nullable: true
@@ -3085,6 +3081,7 @@ spec:
                           anyOf:
                           - {}
                           - {}
+                          description: Number or name of the Service port (not the target port).
                           maxLength: 63
                           maximum: 65535.0
                           minimum: 1.0
@@ -3493,11 +3490,10 @@ spec:
                           - secret
                           type: object
                         identity:
-                          description: Uses the sidecar's operator-issued identity as the certificate.
+                          description: Uses the sidecar's operator-issued identity as the certificate. See the policy reference.
                           nullable: true
                           properties:
                             accounts:
-                              description: 'ServiceAccounts to trust: `NAMESPACE/NAME`, or `NAMESPACE/*` for a whole namespace.'
                               items:
                                 maxLength: 317
                                 pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$
@@ -3536,10 +3532,11 @@ spec:
                       - message: 'clientCa cannot be used with identity, whose accounts define the allowed clients: remove clientCa'
                         rule: '!has(self.identity) || !has(self.clientCa)'
                     tracing:
-                      description: Traces each request using W3C Trace Context. See the policy reference.
+                      description: Traces each request using W3C Trace Context.
                       nullable: true
                       properties:
                         export:
+                          description: Sends a span for each sampled request to an OpenTelemetry collector. See the policy reference.
                           nullable: true
                           properties:
                             headersSecret:
@@ -3644,6 +3641,7 @@ spec:
                           - message: 'tls.identity is only for backends of sites and TCP listeners: remove it'
                             rule: '!has(self.tls) || !has(self.tls.identity)'
                         sampleOneIn:
+                          description: 'Samples one in this many new traces, chosen at random. Default: 1.'
                           maximum: 1000000.0
                           minimum: 1.0
                           type: integer
@@ -4043,6 +4041,14 @@ spec:
                     description: Also serves the store to Redis clients, on loopback. See the policy reference.
                     nullable: true
                     properties:
+                      cacheDatabases:
+                        items:
+                          maximum: 15.0
+                          minimum: 0.0
+                          type: integer
+                        maxItems: 16
+                        type: array
+                        x-kubernetes-list-type: atomic
                       port:
                         default: 6379
                         maximum: 65535.0

@@ -25,6 +25,7 @@ mod trace;
 mod version5;
 mod version6;
 mod version7;
+mod version8;
 mod versions;
 
 pub use acme::{Acme, AcmeChallenge, ExternalAccount};
@@ -75,7 +76,7 @@ pub const BASE_CONFIG_VERSION: u32 = 1;
 /// `tls.identity`, and reject a listener if a route has `retry`. They ignore `routes`, logins and trusted
 /// proxies, and bind a listener for intercepted traffic to 127.0.0.1. A configuration with these features is
 /// therefore written once per version, and each older version is [downgraded](SidecarConfig::for_version).
-pub const NEWEST_CONFIG_VERSION: u32 = 7;
+pub const NEWEST_CONFIG_VERSION: u32 = 8;
 
 /// The complete configuration of one sidecar.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

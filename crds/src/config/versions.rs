@@ -5,7 +5,7 @@ use super::{
     HttpListener, HttpRoute, NEWEST_CONFIG_VERSION, PathMatch, PathMatchType, RateLimitScope, SidecarConfig,
     Site, TcpListener, UnresolvedBackend, WeightedSource,
     identity::{http_needs_identity, tcp_needs_identity},
-    version5, version6, version7,
+    version5, version6, version7, version8,
 };
 
 /// The first configuration version that supports workload identities.
@@ -20,7 +20,7 @@ const TRUSTED_PROXIES_MIN_CONFIG_VERSION: u32 = 4;
 /// `http2` need no new version.
 const ROUTE_RETRY_MIN_CONFIG_VERSION: u32 = 5;
 
-const _: () = assert!(version7::VERSION == NEWEST_CONFIG_VERSION);
+const _: () = assert!(version8::VERSION == NEWEST_CONFIG_VERSION);
 
 /// The first configuration version in which a Service in a TCP route may have a fallback address or session
 /// affinity. Only routes need this version: elsewhere, older sidecars log and ignore these fields.
@@ -71,6 +71,7 @@ pub(super) fn required_version(config: &SidecarConfig) -> u32 {
     let features = features.chain(version5::is_required(config).then_some(version5::VERSION));
     let features = features.chain(version6::is_required(config).then_some(version6::VERSION));
     let features = features.chain(version7::is_required(config).then_some(version7::VERSION));
+    let features = features.chain(version8::is_required(config).then_some(version8::VERSION));
     http.chain(tcp).chain(features).chain(re2).max().unwrap_or(BASE_CONFIG_VERSION)
 }
 
@@ -82,6 +83,9 @@ pub(super) fn downgrade(original: &SidecarConfig, version: u32) -> SidecarConfig
     };
     if version < MESH_MIN_CONFIG_VERSION {
         config.mesh = None;
+    }
+    if version < version8::VERSION {
+        version8::downgrade(&mut config);
     }
     if version < version7::VERSION {
         version7::downgrade(&mut config);

@@ -61,11 +61,17 @@ pub struct KvRedisSettings {
 
     /// Acknowledges a write once the reachable peers have it, or after a second. Increments never wait.
     pub wait_for_peers: bool,
+
+    /// Databases, from 0 to 15, whose oldest keys are evicted when the store is full. In database 0, only keys
+    /// with a TTL are evicted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(range(max = 15)), extend("x-kubernetes-list-type" = "atomic"))]
+    pub cache_databases: Vec<u8>,
 }
 
 impl Default for KvRedisSettings {
     fn default() -> Self {
-        Self { port: 6379, wait_for_peers: true }
+        Self { port: 6379, wait_for_peers: true, cache_databases: Vec::new() }
     }
 }
 

@@ -287,7 +287,7 @@ async fn restarted_and_downgraded_operator_revokes() -> Result<()> {
         &json!([{"op": "add", "path": path, "value": "newer"}]),
     )?;
     let newer = text.replace("drainTimeout: 30s", "drainTimeout: newer");
-    fixture.edit_config_map(json!({"data": {"sidecar.v5.yaml": newer, "sidecar.v8.yaml": newer}}))?;
+    fixture.edit_config_map(json!({"data": {"sidecar.v5.yaml": newer, "sidecar.v9.yaml": newer}}))?;
     for (policy, caller) in [("team", "job"), ("mesh", "web")] {
         eventually(WAIT_TIMEOUT, "the new schema is served", async || {
             fixture.edit(policy, json!({"injection": {"logLevel": "newer"}})).map(Some)

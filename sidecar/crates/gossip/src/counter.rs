@@ -13,6 +13,9 @@ pub(crate) const MAX_SHARES: usize = 4096;
 
 const SHARE_BYTES: usize = 32;
 
+/// An increment adds at most two shares, the total and the trailer to a value.
+pub(crate) const MAX_GROWTH_BYTES: usize = 4 * SHARE_BYTES;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Counter {
     /// Sorted, with one share per generation and process.

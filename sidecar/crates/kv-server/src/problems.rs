@@ -62,7 +62,7 @@ impl StoreProblems {
         let cause = if is_short(shortages.values, values) {
             Some((
                 "the key-value store is full, and rejects writes that would take it beyond 80% of its size",
-                "raise `kv.maxSize`, delete keys, or write them with a TTL",
+                "raise `kv.maxSize`, delete keys, write them with a TTL, or let a cache evict with `kv.redis.cacheDatabases`",
             ))
         } else if is_short(shortages.tombstones, tombstones) {
             Some((

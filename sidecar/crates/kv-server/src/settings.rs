@@ -106,6 +106,10 @@ impl StoreSettings {
         self.source.config.settings.redis.as_ref().is_none_or(|redis| redis.wait_for_peers)
     }
 
+    pub(super) fn cache_databases(&self) -> &[u8] {
+        self.source.config.settings.redis.as_ref().map_or(&[], |redis| &redis.cache_databases)
+    }
+
     pub(super) fn has_shared_key(&self) -> bool {
         self.source.shared_key.is_some()
     }

@@ -288,6 +288,7 @@ impl StoreThread {
             self.configure_snapshots(settings.snapshot, directory);
         }
         self.local_store.set_max_size(settings.max_size);
+        self.local_store.node().set_cache_databases(self.settings.cache_databases());
         match settings.peers {
             Some(PeerSettings { discovered_peers: backends, may_omit_members: partial, trust }) => {
                 self.peers.set_network(Some(Rc::new(TcpNetwork(trust))));

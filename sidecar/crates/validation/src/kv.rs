@@ -29,6 +29,11 @@ pub(super) fn check_kv_store(store: &KvStore, scope: &mut FieldScope<'_>) {
         let message = format!("{} is too short", snapshot.interval);
         scope.field("snapshot.interval").report(message, "use a duration of at least 1s");
     }
+    let mut databases = store.settings.redis.iter().flat_map(|redis| &redis.cache_databases);
+    if let Some(database) = databases.find(|database| **database > 15) {
+        let message = format!("database {database} does not exist");
+        scope.field("redis.cacheDatabases").report(message, "use numbers from 0 to 15");
+    }
     if let Some(peers) = &store.peers {
         self::check_peers(peers, &mut scope.field("peers"));
     }

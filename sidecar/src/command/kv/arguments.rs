@@ -41,6 +41,10 @@ pub(super) struct KvServeArgs {
     #[arg(long, requires = "redis")]
     redis_no_wait: bool,
 
+    /// Evict the oldest keys of this Redis database when the store is full (repeatable)
+    #[arg(long, value_name = "NUMBER", requires = "redis", value_parser = clap::value_parser!(u8).range(..16))]
+    redis_cache_database: Vec<u8>,
+
     /// Size of the store, of which keys and values can use 80%; must be the same on all peers
     #[arg(long, value_name = "SIZE", default_value = "64Mi")]
     max_size: ByteSize,
@@ -148,7 +152,11 @@ impl KvServeArgs {
             port: self.port.or_else(|| port(CLIENT_PORT_ENV)).unwrap_or(DEFAULT_KV_PORT),
             max_size: self.max_size.clone(),
             snapshot,
-            redis: self.redis.map(|port| KvRedisSettings { port, wait_for_peers: !self.redis_no_wait }),
+            redis: self.redis.map(|port| KvRedisSettings {
+                port,
+                wait_for_peers: !self.redis_no_wait,
+                cache_databases: self.redis_cache_database.clone(),
+            }),
         };
         if !backends.is_empty() && !self.has_peer_auth_mode() {
             tracing::warn!(

@@ -24,15 +24,27 @@ impl Node {
         let used = self.value_bytes();
         let old_cost = existing.map_or(0, |id| self.value_size_with_overhead(id));
         let max_size = self.settings.max_size;
-        let free = (max_size / 5 * 4).saturating_sub(used);
+        let free = self.client_value_limit().saturating_sub(used);
         if !self.shortages.values.admit(new_cost.saturating_sub(old_cost), free) {
             return Err(WriteError::Full { used, max_size });
         }
         Ok(())
     }
 
+    pub(super) fn client_value_limit(&self) -> usize {
+        self.settings.max_size / 5 * 4
+    }
+
+    /// Returns the bytes that a value counts against `max_size` if it has a TTL.
+    pub(super) fn max_entry_bytes(key: &[u8], value: &[u8]) -> usize {
+        value_size_with_overhead(key, value) + ExpiryIndex::overhead_bytes(true)
+    }
+
     /// Checks that a tombstone for `key` would fit. A value with a TTL eventually needs one too.
     pub(super) fn check_tombstone_capacity(&mut self, key: &[u8]) -> Result<(), WriteError> {
+        if self.caches.evicts_tombstone(key) {
+            return Ok(());
+        }
         self.check_tombstone_capacity_within(key, self.tombstone_soft_limit())
     }
 

@@ -70,7 +70,24 @@ impl Node {
         condition: WriteCondition<'_>,
         ttl: Option<Duration>,
     ) -> Result<WriteReceipt, WriteError> {
+        let written = self.write_value(now, key, value, condition, ttl);
+        if let Err(WriteError::Full { .. } | WriteError::ValueTooLarge(_)) = written {
+            self.invalidate_cached_value(now, key);
+        }
+        written
+    }
+
+    #[inline]
+    fn write_value(
+        &mut self,
+        now: Now,
+        key: &[u8],
+        value: &[u8],
+        condition: WriteCondition<'_>,
+        ttl: Option<Duration>,
+    ) -> Result<WriteReceipt, WriteError> {
         check_key_and_value(key, value)?;
+        self.make_room(now, Self::max_entry_bytes(key, value));
         let existing = self.store.find(key);
         let current = existing.and_then(|id| self.versioned_value(id)).map(|value| value.version);
         condition.check(current)?;
@@ -97,14 +114,22 @@ impl Node {
     /// Writes all of the key-value pairs, or none of them.
     pub fn put_all(&mut self, now: Now, pairs: &[[&[u8]; 2]]) -> Result<(), WriteError> {
         let pairs: BTreeMap<&[u8], &[u8]> = pairs.iter().map(|[key, value]| (*key, *value)).collect();
+        if let Err(error) = self.reserve_all(now, &pairs) {
+            pairs.keys().for_each(|key| self.invalidate_cached_value(now, key));
+            return Err(error);
+        }
+        pairs.iter().try_for_each(|(key, value)| self.put(now, key, value, WriteCondition::Always).map(drop))
+    }
+
+    fn reserve_all(&mut self, now: Now, pairs: &BTreeMap<&[u8], &[u8]>) -> Result<(), WriteError> {
+        pairs.iter().try_for_each(|(key, value)| check_key_and_value(key, value))?;
+        self.make_room(now, pairs.iter().map(|(key, value)| Self::max_entry_bytes(key, value)).sum());
         let mut growth = 0;
-        for (key, value) in &pairs {
-            check_key_and_value(key, value)?;
+        for (key, value) in pairs {
             let old_cost = self.store.find_value(key).map_or(0, |id| self.value_size_with_overhead(id));
             growth += value_size_with_overhead(key, value).saturating_sub(old_cost);
         }
-        self.check_value_capacity(None, growth)?;
-        pairs.iter().try_for_each(|(key, value)| self.put(now, key, value, WriteCondition::Always).map(drop))
+        self.check_value_capacity(None, growth)
     }
 
     /// Sets or removes the TTL of a key, if it has a value.
@@ -132,13 +157,14 @@ impl Node {
         key: &[u8],
         condition: WriteCondition<'_>,
     ) -> Result<Option<WriteReceipt>, WriteError> {
+        self.make_room(now, 0);
         let existing = self.store.find(key);
         let current = existing.and_then(|id| self.versioned_value(id)).map(|value| value.version);
         condition.check(current)?;
         if current.is_none() && (self.is_standalone() || !(1..=MAX_KEY_LEN).contains(&key.len())) {
             return Ok(None);
         }
-        if existing.is_none() && self.is_short_of_tombstones() {
+        if existing.is_none() && self.is_short_of_tombstones() && !self.caches.evicts_tombstone(key) {
             return self.delete_missing_key(now, key).map(|()| None);
         }
         let adds_tombstone = existing.is_none_or(|id| current.is_some() && !self.is_local_only(id));

@@ -27,6 +27,7 @@ impl Node {
     /// add up. They keep the key's TTL, and lose to a concurrent write or deletion.
     pub fn increment(&mut self, now: Now, key: &[u8], amount: i64) -> Result<i64, WriteError> {
         check_key_and_value(key, &[])?;
+        self.make_room(now, Self::max_entry_bytes(key, &[0; counter::MAX_GROWTH_BYTES]));
         let existing = self.store.find(key);
         let current = existing.and_then(|id| self.versioned_value(id));
         let number =

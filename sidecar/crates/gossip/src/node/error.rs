@@ -15,7 +15,7 @@ pub enum WriteError {
     ValueTooLarge(usize),
     #[error(
         "the store is full: values use {used} of {max_size} bytes, and new data is only accepted up to \
-         80%; delete keys, or raise the maximum size on all members of the group"
+         80%; delete keys, list a cache in kv.redis.cacheDatabases, or raise the maximum size on all members of the group"
     )]
     Full { used: usize, max_size: usize },
     /// The store has no room for another tombstone. This rejects deletes. It also rejects new keys with a

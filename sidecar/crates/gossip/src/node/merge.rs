@@ -26,6 +26,7 @@ pub(super) enum MergeOutcome {
 impl Node {
     /// Merges an entry that a peer pushed or uploaded, or that was read from a snapshot.
     pub(super) fn merge(&mut self, now: Now, item: &WireEntry<'_>) -> MergeOutcome {
+        let Some(item) = &self.screen_remote_entry(now, item) else { return MergeOutcome::AlreadyKnown };
         if let Some(outcome) = self.merge_counter(now, item, self.tombstone_collector.watermark().window) {
             return outcome;
         }
@@ -119,6 +120,7 @@ impl Node {
             }
             self.expiry.clear(id);
         }
+        self.caches.record_entry(key, version.is_tombstone(), lease.is_some());
         let id = self.store.replace(current, key, version, value);
         self.expiry.set(id, lease);
         if is_transient {

@@ -7,6 +7,7 @@
 
 mod acknowledgments;
 mod admission;
+mod cache;
 mod capacity;
 mod client;
 mod collection;
@@ -15,6 +16,7 @@ mod continuity;
 mod counters;
 mod deletions;
 mod error;
+mod eviction;
 mod expired;
 mod expiry;
 mod frames;
@@ -47,6 +49,12 @@ mod write_wait;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use self::{
+    cache::Caches, connections::PeerConnection, continuity::DataRetention, deletions::DeletionLog,
+    expired::RecentlyExpired, expiry::ExpiryIndex, members::Membership, push::PushQueue,
+    replication::ReplicationTracker, round::RoundScheduler, standalone::PeerMode, status::StartupState,
+    watermark::TombstoneCollector,
+};
 pub use self::{
     capacity::{Shortage, Shortages},
     error::WriteError,
@@ -57,11 +65,6 @@ pub use self::{
     settings::{MAX_VALUE_LEN, NodeSettings},
     status::{Completeness, NodeCounters, NodeStatus, Readiness},
     write_wait::{MAX_ACK_DELAY, Replicas, WaitProgress, WriteWait},
-};
-use self::{
-    connections::PeerConnection, continuity::DataRetention, deletions::DeletionLog, expired::RecentlyExpired,
-    expiry::ExpiryIndex, members::Membership, push::PushQueue, replication::ReplicationTracker,
-    round::RoundScheduler, standalone::PeerMode, status::StartupState, watermark::TombstoneCollector,
 };
 pub(crate) use self::{settings::MAX_KEY_LEN, timings::Timings};
 use crate::{
@@ -80,6 +83,7 @@ pub struct Node {
     recently_expired: RecentlyExpired,
     data_retention: DataRetention,
     deletions: DeletionLog,
+    caches: Caches,
     pub(crate) tombstone_collector: TombstoneCollector,
 
     peer_mode: PeerMode,
@@ -117,6 +121,7 @@ impl Node {
             recently_expired: RecentlyExpired::new(settings.digest_key),
             data_retention: DataRetention::new(now),
             deletions: DeletionLog::default(),
+            caches: Caches::default(),
             settings,
             peer_mode: PeerMode::Unknown,
             members: Membership::new(timings.connection_rotation_interval),

@@ -476,6 +476,7 @@ impl Round {
     /// watermark is at least as high as ours.
     fn apply_fetched_entry(&mut self, node: &mut Node, now: Now, item: &WireEntry<'_>) {
         let watermark = self.watermark.window;
+        let Some(item) = &node.screen_remote_entry(now, item) else { return };
         if let Some(outcome) = node.merge_counter(now, item, watermark) {
             self.has_rejected_entries |= outcome == MergeOutcome::StoreFull;
             self.last_progress_at = now.monotonic;

@@ -131,6 +131,7 @@ impl Node {
         if was_standalone.is_none() && all_unacknowledged {
             node.store.set_all_keys_local_only(true);
         }
+        node.caches.has_changed_horizons = true;
         Ok(node)
     }
 

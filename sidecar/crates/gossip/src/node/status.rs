@@ -193,6 +193,8 @@ pub struct NodeCounters {
     /// Number of unreplicated writes that were given a new timestamp, because peers would have rejected the
     /// old one as too old.
     pub retimestamped_entries: u64,
+    /// Values that were evicted from caches.
+    pub evicted_values: u64,
     /// Monotonic time of the last completed round.
     pub(super) last_round_at: Option<Duration>,
 }

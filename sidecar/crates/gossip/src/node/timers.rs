@@ -33,7 +33,10 @@ impl Node {
 
     /// Returns the monotonic time at which [`Node::tick`] should next be called.
     pub fn next_tick(&self) -> Duration {
-        if self.has_obsolete_tombstones() || self.recently_expired.has_overdue() {
+        if self.has_obsolete_tombstones()
+            || self.recently_expired.has_overdue()
+            || self.caches.has_changed_horizons
+        {
             return Duration::ZERO;
         }
         [self.push_queue.next_flush(), self.expiry.next_deadline()]
@@ -46,6 +49,7 @@ impl Node {
         if self.has_obsolete_tombstones() {
             self.collect_tombstones();
         }
+        self.apply_changed_horizons(now);
         self.expire_values(now);
         for (key, tombstone) in self.recently_expired.take_overdue() {
             self.keep_tombstone(&key, tombstone);

@@ -186,6 +186,10 @@ impl Node {
 
     /// Stores the tombstone of an expired value, unless the key has been written since.
     pub(super) fn keep_tombstone(&mut self, key: &[u8], tombstone: Version) -> Option<EntryId> {
+        if self.caches.is_evicted(key, tombstone.timestamp, false) {
+            return None;
+        }
+        self.caches.record_entry(key, true, false);
         let current = self.store.find(key);
         let is_newest = current.is_none_or(|id| self.store.entry(id).version < tombstone);
         is_newest.then(|| self.store.replace(current, key, tombstone, &[]))

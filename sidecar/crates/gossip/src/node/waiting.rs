@@ -36,6 +36,10 @@ impl Node {
             bytes += value_size_with_overhead(&key, value.unwrap_or_default());
             batch.push(key);
         }
+        // A peer may still have an older value of a key that was evicted here.
+        if self.caches.is_any_declared() && batch.iter().any(|key| self.store.find(key).is_none()) {
+            batch.extend(self.caches.horizon_keys());
+        }
         let timestamp = self.clock.next_timestamp(now);
         self.replication.record_write(timestamp);
         WriteWait {

@@ -132,7 +132,7 @@ fn start_faulty_group(seed: u64) -> World {
 }
 
 /// Lets time pass, sometimes changes the partition, and returns a random host.
-fn disturb(world: &mut World) -> usize {
+pub(super) fn disturb(world: &mut World) -> usize {
     let host = world.rng.usize(..world.hosts.len());
     match world.rng.u32(..30) {
         0 => isolate(world, host),
@@ -160,7 +160,7 @@ fn run_until(world: &mut World, is_done: impl Fn(&World) -> bool) {
     }
 }
 
-fn heal(world: &mut World) {
+pub(super) fn heal(world: &mut World) {
     world.network.blocked_links.clear();
     world.run(2 * MINUTE);
 }

@@ -173,6 +173,18 @@ impl Store {
         }
     }
 
+    pub(crate) fn timestamp(&self, id: EntryId) -> Timestamp {
+        match id {
+            EntryId::Value(slot) => self.slots[slot].version.timestamp,
+            EntryId::Tombstone { timestamp, .. } => timestamp,
+        }
+    }
+
+    /// Iterates over all tombstones and their keys.
+    pub(crate) fn tombstones(&self) -> impl Iterator<Item = (EntryId, &[u8])> {
+        self.tombstones.values().flat_map(TombstoneWindow::iter)
+    }
+
     pub(crate) fn pin(&self, key: &[u8]) -> Option<PinnedValue> {
         Some(self.pins.pin(self.key_index.find(key, &self.slots)?))
     }

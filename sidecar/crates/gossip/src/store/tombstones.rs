@@ -182,6 +182,22 @@ impl TombstoneWindow {
         })
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = (EntryId, &[u8])> {
+        self.blocks.values().flat_map(move |block| {
+            let mut keys = block.keys.as_slice();
+            block.headers.iter().map(move |header| {
+                let key = keys.split_off(..header.key_length()).unwrap_or_default();
+                (
+                    EntryId::Tombstone {
+                        key_hash: header.key_hash,
+                        timestamp: header.timestamp(self.window),
+                    },
+                    key,
+                )
+            })
+        })
+    }
+
     fn block(&self, key_hash: u64) -> Option<&TombstoneBlock> {
         self.blocks.range(..=key_hash).next_back().map(|(_, block)| block)
     }

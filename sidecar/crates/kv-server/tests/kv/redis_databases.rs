@@ -62,3 +62,23 @@ async fn http_reaches_other_databases_only_on_request() {
         ":3 +OK *2 $1 1 $1 1 +OK :0"
     );
 }
+
+#[tokio::test]
+async fn only_declared_cache_is_evicted() {
+    let configure = |redis: &str| {
+        TestStore::with_config(&format!("maxSize: 4Mi, {}", redis.replace('}', ", cacheDatabases: [1]}")))
+    };
+    let (_store, client) = start(configure).await;
+    let pages: Vec<_> = (0..10).map(|number| format!("SET {number} {}", "x".repeat(500_000))).collect();
+    let pages: Vec<_> = pages.iter().map(String::as_str).collect();
+    let commands = [
+        &["SET login 1 EX 60", "SELECT 1"],
+        &*pages,
+        &["EXISTS 0", "EXISTS 9", "SELECT 0"],
+        &pages,
+        &["GET login"],
+    ];
+    let replies = run(client, &commands.concat()).await;
+    let expected = format!("{}:0 :1 {}-OOM", "+OK ".repeat(12), "+OK ".repeat(7));
+    assert!(replies.starts_with(&expected) && replies.ends_with("$1 1"), "{replies}");
+}

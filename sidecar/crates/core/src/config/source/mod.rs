@@ -77,9 +77,9 @@ mod tests {
     #[test]
     fn picks_newest_supported_version() {
         for (keys, newest) in [
-            (vec!["sidecar.v1.yaml", "sidecar.v7.yaml", "sidecar.v8.yaml"], Some("sidecar.v7.yaml")),
+            (vec!["sidecar.v1.yaml", "sidecar.v8.yaml", "sidecar.v9.yaml"], Some("sidecar.v8.yaml")),
             (vec!["sidecar.v0.yaml", "sidecar.v1.yaml"], Some("sidecar.v1.yaml")),
-            (vec!["sidecar.v8.yaml", "other.yaml", "..data"], None),
+            (vec!["sidecar.v9.yaml", "other.yaml", "..data"], None),
             (vec![], None),
         ] {
             assert_eq!(newest_supported_key(keys), newest);

@@ -40,8 +40,13 @@ impl Call<'_> {
         if ttl == Some(Duration::ZERO) {
             return self.delete(key);
         }
-        self.node.put_with_ttl(self.now, key, value, WriteCondition::Always, ttl)?;
-        self.record_write(key);
+        let revision = self.node.revision();
+        let written = self.node.put_with_ttl(self.now, key, value, WriteCondition::Always, ttl);
+        // A cache deletes the value that it cannot replace.
+        if written.is_ok() || self.node.revision() != revision && !self.exists(key) {
+            self.record_write(key);
+        }
+        written?;
         Ok(())
     }
 

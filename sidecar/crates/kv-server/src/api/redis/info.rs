@@ -43,10 +43,11 @@ pub(super) fn info(call: &mut Call<'_>, wanted: Arguments<'_>) -> Outcome {
         (
             "Stats",
             format!(
-                "total_commands_processed:{}\r\nkeyspace_hits:{}\r\nkeyspace_misses:{}\r\n",
+                "total_commands_processed:{}\r\nkeyspace_hits:{}\r\nkeyspace_misses:{}\r\nevicted_keys:{}\r\n",
                 server.commands.get(),
                 server.hits.get(),
-                server.misses.get()
+                server.misses.get(),
+                status.counters.evicted_values
             ),
         ),
         ("Replication", "role:master\r\nconnected_slaves:0\r\n".to_owned()),
