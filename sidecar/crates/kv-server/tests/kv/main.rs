@@ -13,6 +13,7 @@ mod peers;
 mod problems;
 mod redis;
 mod redis_databases;
+mod redis_hashes;
 mod restarts;
 mod snapshots;
 mod support;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gossip::{Node, Now, WriteCondition, WriteError, parse_integer};
 
-use super::{error::Error, reply::Replies, state::ServerState};
+use super::{error::Error, hash::is_hash, reply::Replies, state::ServerState};
 use crate::metrics::StoreStats;
 
 pub(super) type Arguments<'a> = &'a [&'a [u8]];
@@ -34,6 +34,10 @@ pub(super) struct Call<'a> {
 impl Call<'_> {
     pub(super) fn exists(&self, key: &[u8]) -> bool {
         self.node.get(key).is_some()
+    }
+
+    pub(super) fn holds_hash(&self, key: &[u8]) -> bool {
+        self.node.get(key).is_some_and(|value| is_hash(value.bytes))
     }
 
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], ttl: Option<Duration>) -> Outcome {

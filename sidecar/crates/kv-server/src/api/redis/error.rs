@@ -15,7 +15,7 @@ pub(super) enum Error {
     /// phpredis turns `ERR` into `false`, but raises an exception for `NOPERM`.
     #[error(
         "NOPERM unknown command '{name}': this is the sidecar's key-value store, not Redis; it has strings, \
-         counters and expiry, but no scripts, WATCH, hashes, lists, sets, streams or pub/sub"
+         counters, hashes and expiry, but no scripts, WATCH, lists, sets, streams or pub/sub"
     )]
     Unknown { name: String, reported_as: &'static str },
     #[error("ERR unknown command '{0}': this is the sidecar's key-value store, not Redis")]
@@ -30,6 +30,8 @@ pub(super) enum Error {
     ExpireTime(&'static str),
     #[error("ERR {0}")]
     Invalid(&'static str),
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
     #[error("NOPROTO unsupported protocol version")]
     ProtocolVersion,
     #[error("NOPERM keys under sidecar-logins/ are reserved for the sidecar; use another prefix")]

@@ -84,7 +84,7 @@ pub(super) fn get_and_expire(call: &mut Call<'_>, arguments: Arguments<'_>) -> O
         }
         _ => return Err(Error::Syntax),
     };
-    call.reply.value(call.node, key);
+    call.reply.value(call.node, key)?;
     if ttl != current && call.exists(key) { call.set_ttl(key, ttl) } else { Ok(()) }
 }
 

@@ -9,6 +9,7 @@ use super::{
     call::{Arguments, Call, Outcome, integer},
     error::Error,
     glob,
+    hash::is_hash,
     parser::MAX_COMMAND_BYTES,
     reply::Replies,
 };
@@ -21,8 +22,12 @@ pub(super) fn exists(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
 }
 
 pub(super) fn type_of(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    call.reply.status(if call.exists(arguments[0]) { "string" } else { "none" });
+    call.reply.status(type_name(call.node, arguments[0]));
     Ok(())
+}
+
+fn type_name(node: &Node, key: &[u8]) -> &'static str {
+    node.get(key).map_or("none", |value| if is_hash(value.bytes) { "hash" } else { "string" })
 }
 
 pub(super) fn delete(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
@@ -98,20 +103,24 @@ pub(super) fn scan(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let mut cursor = cursor.ok_or(Error::Invalid("invalid cursor"))?;
     let (options, []) = arguments[1..].as_chunks::<2>() else { return Err(Error::Syntax) };
     let mut pattern = &b"*"[..];
-    let mut wants_strings = true;
+    let mut wanted_type = None;
     for [option, value] in options {
         match option.to_ascii_lowercase().as_slice() {
             b"match" => pattern = value,
-            b"type" => wants_strings = value.eq_ignore_ascii_case(b"string"),
+            b"type" => wanted_type = Some(value),
             // The count is only a hint.
             b"count" if integer(value)? > 0 => {}
             _ => return Err(Error::Syntax),
         }
     }
-    let keys = next_page(call.node, call.client.database, &mut cursor, pattern)?;
+    let mut keys = next_page(call.node, call.client.database, &mut cursor, pattern)?;
+    if let Some(wanted) = wanted_type {
+        let type_of = |key| type_name(call.node, &database::stored_key(call.client.database, key));
+        keys.retain(|key| wanted.eq_ignore_ascii_case(type_of(key).as_bytes()));
+    }
     call.reply.array(2);
     call.reply.string(cursor.to_string().as_bytes());
-    write_keys(call.reply, if wants_strings { &keys } else { &[] })
+    write_keys(call.reply, &keys)
 }
 
 fn next_page<'a>(

@@ -9,6 +9,8 @@ mod expiry;
 pub(crate) mod fuzzing;
 mod glob;
 mod handshake;
+mod hash;
+mod hashes;
 mod info;
 mod keys;
 mod parser;

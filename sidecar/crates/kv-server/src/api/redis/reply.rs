@@ -2,8 +2,10 @@
 
 use gossip::Node;
 
-use super::error::Error;
+use super::{error::Error, hash::is_hash};
 use crate::api::output::Output;
+
+const MAX_COPIED_BYTES: usize = 8 << 20;
 
 #[derive(Default)]
 pub(super) struct Replies {
@@ -42,16 +44,38 @@ impl Replies {
         self.output.bytes.extend_from_slice(b"\r\n");
     }
 
-    /// Writes the current value of `key`, or null. Returns whether there is one.
-    pub(super) fn value(&mut self, node: &Node, key: &[u8]) -> bool {
+    /// Copies a string that cannot be sent straight from the store, or writes null.
+    pub(super) fn optional_string(&mut self, bytes: Option<&[u8]>) -> Result<(), Error> {
+        self.check_size()?;
+        match bytes {
+            Some(bytes) => self.string(bytes),
+            None => self.null(),
+        }
+        Ok(())
+    }
+
+    /// Fails if a short command has caused too much to be copied.
+    pub(super) fn check_size(&self) -> Result<(), Error> {
+        let message = "the replies exceed 8 MiB; request less at a time, and read each reply";
+        match self.output.bytes.len() {
+            ..MAX_COPIED_BYTES => Ok(()),
+            _ => Err(Error::Refused { message, reported_as: "an oversized reply" }),
+        }
+    }
+
+    /// Writes the string in `key`, or null. Returns whether there is one.
+    pub(super) fn value(&mut self, node: &Node, key: &[u8]) -> Result<bool, Error> {
         let Some(value) = node.get(key) else {
             self.null();
-            return false;
+            return Ok(false);
         };
+        if is_hash(value.bytes) {
+            return Err(Error::WrongType);
+        }
         self.number(b'$', value.bytes.len());
         self.output.push_value(node, key, value.bytes);
         self.output.bytes.extend_from_slice(b"\r\n");
-        true
+        Ok(true)
     }
 
     fn number(&mut self, kind: u8, number: impl itoa::Integer) {

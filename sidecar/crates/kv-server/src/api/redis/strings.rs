@@ -4,32 +4,39 @@ use super::{
     call::{Arguments, Call, Outcome, integer},
     error::Error,
     expiry::TimeFormat,
+    hash::is_hash,
 };
 
 pub(super) fn get(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    for key in arguments {
-        let is_hit = call.reply.value(call.node, key);
-        call.server.record_lookup(is_hit);
-    }
+    call.server.record_lookup(call.reply.value(call.node, arguments[0])?);
     Ok(())
 }
 
 pub(super) fn get_many(call: &mut Call<'_>, keys: Arguments<'_>) -> Outcome {
     call.reply.array(keys.len());
-    get(call, keys)
+    for key in keys {
+        if get(call, &[key]).is_err() {
+            call.reply.null();
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn get_and_delete(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    call.reply.value(call.node, arguments[0]);
+    call.reply.value(call.node, arguments[0])?;
     call.delete(arguments[0])
 }
 
 pub(super) fn length(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
+    if call.holds_hash(arguments[0]) {
+        return Err(Error::WrongType);
+    }
     call.reply_integer(call.node.get(arguments[0]).map_or(0, |value| value.bytes.len()))
 }
 
 pub(super) fn set(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let key = arguments[0];
+    check_string(arguments[1])?;
     let options = SetOptions::parse(&arguments[2..]).ok_or(Error::Syntax)?;
     let ttl = match options.expiry {
         Some((format, time)) => Some(format.parse_positive(call, time)?),
@@ -38,7 +45,7 @@ pub(super) fn set(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     };
     let is_allowed = options.must_exist.is_none_or(|must_exist| call.exists(key) == must_exist);
     match (options.returns_previous, is_allowed) {
-        (true, _) => _ = call.reply.value(call.node, key),
+        (true, _) => _ = call.reply.value(call.node, key)?,
         (false, true) => call.reply.status("OK"),
         (false, false) => call.reply.null(),
     }
@@ -87,6 +94,7 @@ pub(super) fn set_if_all_absent(call: &mut Call<'_>, arguments: Arguments<'_>) -
 }
 
 fn put_all(call: &mut Call<'_>, pairs: &[[&[u8]; 2]]) -> Outcome {
+    pairs.iter().try_for_each(|[_, value]| check_string(value))?;
     call.node.put_all(call.now, pairs)?;
     pairs.iter().for_each(|[key, _]| call.record_write(key));
     Ok(())
@@ -95,6 +103,18 @@ fn put_all(call: &mut Call<'_>, pairs: &[[&[u8]; 2]]) -> Outcome {
 pub(super) fn increment<const SIGN: i64>(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
     let amount = arguments.get(1).map_or(Ok(1), |amount| integer(amount))?;
     let amount = amount.checked_mul(SIGN).ok_or(Error::Invalid("decrement would overflow"))?;
-    let total = call.node.increment(call.now, arguments[0], amount)?;
-    call.reply_integer(total)
+    match call.node.increment(call.now, arguments[0], amount) {
+        Ok(total) => call.reply_integer(total),
+        Err(_) if call.holds_hash(arguments[0]) => Err(Error::WrongType),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn check_string(value: &[u8]) -> Outcome {
+    if is_hash(value) {
+        return Err(Error::Invalid(
+            "the value ends with the 16 bytes that mark the store's hashes; encode it differently",
+        ));
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ const PROBES: &str = "cluster command config latency memory module role sentinel
 /// Only these names are reported, because other input may be a secret that was sent to the wrong port.
 const DATA_COMMANDS: &str = "append bitcount bitfield bitop bitpos blmove blmpop blpop brpop brpoplpush bzpopmax \
     bzpopmin copy dump eval eval_ro evalsha evalsha_ro expiretime fcall function geoadd geosearch getbit getrange \
-    hdel hexists hexpire hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hvals \
+    hexpire hincrbyfloat hrandfield hscan \
     incrbyfloat lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim move object \
     pexpiretime pfadd pfcount psubscribe publish pubsub randomkey restore rpop rpoplpush rpush \
     rpushx sadd scard script sdiff setbit setrange sinter sismember smembers smismember smove sort spop srandmember \
