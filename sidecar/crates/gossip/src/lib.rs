@@ -27,8 +27,8 @@ use node::Timings;
 pub use node::{
     ChangeSet, CloseReason, Completeness, ConnectFailure, ConnectionId, KeyChange, KeyInfo, KeyPage,
     MAX_ACK_DELAY, MAX_VALUE_LEN, Node, NodeCounters, NodeOutput, NodeSettings, NodeStatus, Readiness,
-    Replicas, RevisionTooOld, Shortage, Shortages, VersionedValue, WaitProgress, WriteCondition, WriteError,
-    WriteReceipt, WriteWait,
+    Replicas, RevisionTooOld, Shortage, Shortages, TURN_REQUEST_INTERVAL, Turn, VersionedValue, WaitProgress,
+    WriteCondition, WriteError, WriteReceipt, WriteWait,
 };
 pub use snapshot::{
     JournalWriter, SkippedEntries, SnapshotBlock, SnapshotError, SnapshotOutdated, SnapshotReader,
@@ -36,3 +36,4 @@ pub use snapshot::{
 };
 pub use store::PinnedValue;
 pub use version::{ParseVersionError, Version};
+pub use wire::MAX_TURN_KEYS;

@@ -26,6 +26,7 @@ mod snapshotter;
 mod status;
 mod store;
 mod thread;
+mod turn;
 mod watchers;
 
 pub use api::ListenerBackends;

@@ -192,12 +192,17 @@ impl LocalStore {
     pub(super) async fn replicate(&self, mut wait: WriteWait, progress: &mut WaitProgress) {
         self.wait_for(|node| {
             *progress = node.advance_wait(self.now(), &mut wait);
-            if node.has_output() {
-                self.tick_rescheduled.notify_one();
-            }
+            self.wake_for_output(node);
             (progress.pending == 0).then_some(())
         })
         .await;
+    }
+
+    /// Wakes the task that sends the node's output, if there is any.
+    pub(super) fn wake_for_output(&self, node: &Node) {
+        if node.has_output() {
+            self.tick_rescheduled.notify_one();
+        }
     }
 
     /// Publishes the store's current status and counters.

@@ -33,6 +33,8 @@ pub(super) struct PeerConnection {
     pub(super) awaiting_reply_since: Option<Duration>,
     /// The peer's boot ID, known once its `Hello` has arrived.
     pub(super) peer_boot_id: Option<u64>,
+    /// Whether the peer's release answers requests for turns.
+    pub(super) takes_turns: bool,
     pub(super) peer_info: Option<NodeInfo>,
     /// The root digest that the peer last reported.
     pub(super) peer_root_digest: Option<Digest>,
@@ -70,6 +72,7 @@ impl PeerConnection {
             last_round_at: None,
             awaiting_reply_since: None,
             peer_boot_id: None,
+            takes_turns: false,
             peer_info: None,
             peer_root_digest: None,
             clock_skew_ms: 0,

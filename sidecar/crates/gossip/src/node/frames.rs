@@ -147,6 +147,8 @@ impl Node {
                 self.handle_finish_round(now, id, request_id, watermark)
             }
             Some(Frame::Push { request_id, entries }) => self.handle_push(now, id, request_id, &entries),
+            Some(Frame::TurnRequest(request)) => self.handle_turn_request(now, id, request),
+            Some(Frame::TurnReply(reply)) => self.handle_turn_reply(now, id, &reply),
             Some(Frame::PushAck { request_id }) => self.handle_push_ack(id, request_id),
             Some(Frame::StartRoundReply { request_id, info, root_and_child_digests: root }) => {
                 self.handle_start_round_reply(now, id, clock, request_id, info, root)
@@ -179,6 +181,7 @@ impl Node {
         }
         let is_self = hello.boot_id == self.settings.boot_id;
         let Some(connection) = self.connections.get_mut(&id) else { return };
+        connection.takes_turns = newest_common_version >= wire::TURNS_MIN_VERSION;
         let is_first_hello = connection.peer_boot_id.replace(hello.boot_id).is_none();
         if let Some(address) = connection.dialed_address
             && let Some(previous_boot_id) = self.members.record_hello(address, hello.boot_id, is_self)

@@ -43,6 +43,8 @@ mod tests;
 mod timers;
 mod timings;
 mod ttl;
+mod turn_table;
+mod turns;
 mod waiting;
 mod watermark;
 mod write_wait;
@@ -53,7 +55,7 @@ use self::{
     cache::Caches, connections::PeerConnection, continuity::DataRetention, deletions::DeletionLog,
     expired::RecentlyExpired, expiry::ExpiryIndex, members::Membership, push::PushQueue,
     replication::ReplicationTracker, round::RoundScheduler, standalone::PeerMode, status::StartupState,
-    watermark::TombstoneCollector,
+    turn_table::TurnTable, watermark::TombstoneCollector,
 };
 pub use self::{
     capacity::{Shortage, Shortages},
@@ -64,6 +66,7 @@ pub use self::{
     output::{CloseReason, ConnectFailure, ConnectionId, NodeOutput},
     settings::{MAX_VALUE_LEN, NodeSettings},
     status::{Completeness, NodeCounters, NodeStatus, Readiness},
+    turn_table::{TURN_REQUEST_INTERVAL, Turn},
     write_wait::{MAX_ACK_DELAY, Replicas, WaitProgress, WriteWait},
 };
 pub(crate) use self::{settings::MAX_KEY_LEN, timings::Timings};
@@ -94,6 +97,7 @@ pub struct Node {
     outputs: VecDeque<NodeOutput>,
     last_request_id: u64,
     rounds: RoundScheduler,
+    turns: TurnTable,
 
     /// Extra bytes allowed for tombstones, on top of one fifth of `max_size`. Tests lower this value.
     pub(crate) tombstone_headroom_bytes: usize,
@@ -130,6 +134,7 @@ impl Node {
             push_queue: PushQueue::default(),
             outputs: VecDeque::new(),
             last_request_id: 0,
+            turns: TurnTable::default(),
             rounds: RoundScheduler::new(now.monotonic, timings.connection_rotation_interval),
             tombstone_headroom_bytes: capacity::TOMBSTONE_HEADROOM_BYTES,
             tombstone_collector: TombstoneCollector::new(now.monotonic),

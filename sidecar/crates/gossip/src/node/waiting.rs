@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    time::Duration,
 };
 
 use super::{
@@ -66,14 +67,14 @@ impl Node {
                 if pending > 0 && count > PUSH_FANOUT {
                     self.push_directly(now, wait, &lacking);
                     if pending > lacking.len() {
-                        self.dial_other_members(now, wait, is_reached);
+                        self.dial_other_members(now, wait.started_at, wait.replicas, is_reached);
                     }
                 }
                 WaitProgress { confirmed, pending, unreachable: 0 }
             }
             Replicas::All | Replicas::Reachable => {
                 self.push_directly(now, wait, &lacking);
-                let others = self.dial_other_members(now, wait, is_reached);
+                let others = self.dial_other_members(now, wait.started_at, wait.replicas, is_reached);
                 let mut progress = WaitProgress { confirmed, ..others };
                 self.replication.awaited_since.retain(|peer, _| !holders.contains(peer));
                 for peer in lacking {
@@ -120,10 +121,11 @@ impl Node {
     }
 
     /// Dials and counts the members that are not reached yet, and may have been running when the wait started.
-    fn dial_other_members(
+    pub(super) fn dial_other_members(
         &mut self,
         now: Now,
-        wait: &WriteWait,
+        started_at: Duration,
+        replicas: Replicas,
         is_reached: impl Fn(u64) -> bool,
     ) -> WaitProgress {
         let mut progress = WaitProgress::default();
@@ -137,7 +139,7 @@ impl Node {
                 Some(member)
                     if member.is_self
                         || member.boot_id.is_some_and(&is_reached)
-                        || member.was_stopped_after(wait.started_at) =>
+                        || member.was_stopped_after(started_at) =>
                 {
                     continue;
                 }
@@ -145,7 +147,7 @@ impl Node {
                     progress.unreachable += 1
                 }
                 Some(member)
-                    if wait.replicas == Replicas::Reachable
+                    if replicas == Replicas::Reachable
                         && (member.is_unresponsive(now.monotonic, MAX_ACK_DELAY)
                             || self.is_hello_overdue(now, *address)) =>
                 {

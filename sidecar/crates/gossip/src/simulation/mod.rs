@@ -9,6 +9,7 @@ mod guarantees;
 mod invariant;
 mod oracle;
 mod propagation;
+mod turns;
 mod world;
 
 use self::faults::Workload;

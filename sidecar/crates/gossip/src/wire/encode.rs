@@ -5,6 +5,7 @@ use super::{
     bytes::EncodeExt,
     entries::EntryBatch,
     frame::{DigestQuery, Hello, LowWatermark, NodeInfo, kind, write_child_digests},
+    turns::{TurnAnswer, TurnRequest},
 };
 use crate::{clock::Timestamp, store::Digest, version::Version};
 
@@ -122,6 +123,31 @@ pub(crate) fn build_push_frame(clock: Timestamp, request_id: u64, entries: &Entr
 
 pub(crate) fn build_push_ack_frame(clock: Timestamp, request_id: u64) -> Vec<u8> {
     finish_frame(start_frame_with_id(kind::PUSH_ACK, clock, request_id))
+}
+
+pub(crate) fn build_turn_request_frame(clock: Timestamp, request: &TurnRequest) -> Vec<u8> {
+    let mut frame = start_frame_with_id(kind::TURN_REQUEST, clock, request.turn_age.as_millis() as u64);
+    frame.put_u64_le(request.turn.0);
+    frame.put_varint(request.keys.len() as u64);
+    for (key_hash, version) in &request.keys {
+        for field in [*key_hash, version.timestamp.0, version.boot_id, version.content_hash] {
+            frame.put_u64_le(field);
+        }
+    }
+    finish_frame(frame)
+}
+
+pub(crate) fn build_turn_reply_frame(
+    clock: Timestamp,
+    request: &TurnRequest,
+    answer: TurnAnswer,
+    entries: &EntryBatch,
+) -> Vec<u8> {
+    let mut frame = start_frame_with_id(kind::TURN_REPLY, clock, request.turn_age.as_millis() as u64);
+    frame.put_u64_le(request.turn.0);
+    frame.push(answer as u8);
+    entries.write_with_ttls(&mut frame);
+    finish_frame(frame)
 }
 
 /// Accumulates encoded replies to digest queries, up to the capacity of one frame.

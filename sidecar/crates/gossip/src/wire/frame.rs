@@ -6,6 +6,7 @@ use super::{
     MAX_LIST_LEN,
     bytes::{ByteReader, DecodeError, EncodeExt},
     entries::WireEntry,
+    turns::{TurnReply, TurnRequest},
 };
 use crate::{
     clock::Timestamp,
@@ -15,7 +16,7 @@ use crate::{
 
 /// The oldest and newest protocol versions that this release supports. Peers use the newest one that they
 /// have in common.
-pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (1, 1);
+pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (1, 2);
 
 /// Maximum length of a group name. A namespace and a policy name take at most 317 bytes together.
 const MAX_GROUP_NAME_LEN: usize = 512;
@@ -128,6 +129,8 @@ pub(crate) enum Frame<'a> {
     PushAck {
         request_id: u64,
     },
+    TurnRequest(TurnRequest),
+    TurnReply(TurnReply<'a>),
 }
 
 pub(super) mod kind {
@@ -143,6 +146,8 @@ pub(super) mod kind {
     pub(in crate::wire) const FINISH_ROUND: u8 = 10;
     pub(in crate::wire) const PUSH: u8 = 11;
     pub(in crate::wire) const PUSH_ACK: u8 = 12;
+    pub(in crate::wire) const TURN_REQUEST: u8 = 13;
+    pub(in crate::wire) const TURN_REPLY: u8 = 14;
 }
 
 impl<'a> Frame<'a> {
@@ -203,6 +208,8 @@ impl<'a> Frame<'a> {
             kind::FINISH_ROUND => Self::FinishRound { request_id, watermark: LowWatermark::read(reader)? },
             kind::PUSH => Self::Push { request_id, entries: WireEntry::read_all_with_ttls(reader)? },
             kind::PUSH_ACK => Self::PushAck { request_id },
+            kind::TURN_REQUEST => Self::TurnRequest(TurnRequest::read(reader, request_id)?),
+            kind::TURN_REPLY => Self::TurnReply(TurnReply::read(reader, request_id)?),
             _ => return Ok((clock, None)),
         };
         Ok((clock, Some(frame)))

@@ -11,11 +11,14 @@ mod frame;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod turns;
 
+pub use self::turns::MAX_TURN_KEYS;
 pub(crate) use self::{
     entries::{EntryBatch, Ttl, WireEntry},
     frame::{DigestQuery, DigestReply, Frame, Hello, LowWatermark, NodeInfo, SUPPORTED_VERSIONS},
     stream::FrameReader,
+    turns::{TURNS_MIN_VERSION, TurnAnswer, TurnReply, TurnRequest},
 };
 
 /// Approximate size limit for the entries in one frame. A larger entry is sent on its own.

@@ -11,7 +11,9 @@ use super::{
     call::{Arguments, Call, Outcome},
     error::Error,
     expiry::{self, TimeFormat, expire},
-    handshake, hashes, info, keys,
+    handshake,
+    hash::is_hash,
+    hashes, info, keys,
     strings::{self, set},
     unsupported,
 };
@@ -23,6 +25,7 @@ pub(super) struct Command {
     pub(super) name: &'static str,
     argument_count: RangeInclusive<usize>,
     keys: Keys,
+    conditional: Conditional,
     pub(super) operation: Option<Operation>,
     handler: Handler,
 }
@@ -36,37 +39,53 @@ enum Keys {
     Pairs,
 }
 
+/// When a command's writes depend on what it reads, so that only one pod at a time may run it for a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Conditional {
+    Never,
+    Always,
+    /// With `NX`, `XX` or `GET`.
+    WithOption,
+    /// For the keys that hold a hash, because a change to a field writes the whole hash and its TTL again.
+    ForHashes,
+}
+
 const MANY: usize = usize::MAX;
 
 /// The most frequent commands come first.
 static COMMANDS: &[Command] = &[
     data("get", 1..=1, Keys::First, Get, strings::get),
-    data("set", 2..=MANY, Keys::First, Put, set),
+    data("set", 2..=MANY, Keys::First, Put, set).when(Conditional::WithOption),
     data("incr", 1..=1, Keys::First, Put, strings::increment::<1>),
     data("incrby", 2..=2, Keys::First, Put, strings::increment::<1>),
     data("decr", 1..=1, Keys::First, Put, strings::increment::<-1>),
     data("decrby", 2..=2, Keys::First, Put, strings::increment::<-1>),
     data("setex", 3..=3, Keys::First, Put, |call, args| set(call, &[args[0], args[2], b"ex", args[1]])),
     data("psetex", 3..=3, Keys::First, Put, |call, args| set(call, &[args[0], args[2], b"px", args[1]])),
-    data("getset", 2..=2, Keys::First, Put, |call, args| set(call, &[args[0], args[1], b"get"])),
-    data("setnx", 2..=2, Keys::First, Put, strings::set_if_all_absent),
-    data("getdel", 1..=1, Keys::First, Delete, strings::get_and_delete),
+    data("getset", 2..=2, Keys::First, Put, |call, args| set(call, &[args[0], args[1], b"get"]))
+        .when(Conditional::Always),
+    data("setnx", 2..=2, Keys::First, Put, strings::set_if_all_absent).when(Conditional::Always),
+    data("getdel", 1..=1, Keys::First, Delete, strings::get_and_delete).when(Conditional::Always),
     data("getex", 1..=MANY, Keys::First, Put, expiry::get_and_expire),
     data("strlen", 1..=1, Keys::First, Get, strings::length),
     data("mget", 1..=MANY, Keys::Each, Get, strings::get_many),
     data("mset", 2..=MANY, Keys::Pairs, Put, strings::set_many),
-    data("msetnx", 2..=MANY, Keys::Pairs, Put, strings::set_if_all_absent),
-    data("del", 1..=MANY, Keys::Each, Delete, keys::delete),
-    data("unlink", 1..=MANY, Keys::Each, Delete, keys::delete),
+    data("msetnx", 2..=MANY, Keys::Pairs, Put, strings::set_if_all_absent).when(Conditional::Always),
+    data("del", 1..=MANY, Keys::Each, Delete, keys::delete).when(Conditional::ForHashes),
+    data("unlink", 1..=MANY, Keys::Each, Delete, keys::delete).when(Conditional::ForHashes),
     data("exists", 1..=MANY, Keys::Each, Get, keys::exists),
     data("type", 1..=1, Keys::First, Get, keys::type_of),
-    data("rename", 2..=2, Keys::Each, Put, keys::rename),
-    data("renamenx", 2..=2, Keys::Each, Put, keys::rename_if_absent),
-    data("expire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Seconds)),
-    data("pexpire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Millis)),
-    data("expireat", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::UnixSeconds)),
-    data("pexpireat", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::UnixMillis)),
-    data("persist", 1..=1, Keys::First, Put, expiry::persist),
+    data("rename", 2..=2, Keys::Each, Put, keys::rename).when(Conditional::Always),
+    data("renamenx", 2..=2, Keys::Each, Put, keys::rename_if_absent).when(Conditional::Always),
+    data("expire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Seconds))
+        .when(Conditional::ForHashes),
+    data("pexpire", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::Millis))
+        .when(Conditional::ForHashes),
+    data("expireat", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::UnixSeconds))
+        .when(Conditional::ForHashes),
+    data("pexpireat", 2..=MANY, Keys::First, Put, |call, args| expire(call, args, TimeFormat::UnixMillis))
+        .when(Conditional::ForHashes),
+    data("persist", 1..=1, Keys::First, Put, expiry::persist).when(Conditional::ForHashes),
     data("ttl", 1..=1, Keys::First, Get, expiry::remaining::<1000>),
     data("pttl", 1..=1, Keys::First, Get, expiry::remaining::<1>),
     data("hget", 2..=2, Keys::First, Get, hashes::get),
@@ -76,11 +95,11 @@ static COMMANDS: &[Command] = &[
     data("hvals", 1..=1, Keys::First, Get, hashes::list::<1>),
     data("hlen", 1..=1, Keys::First, Get, hashes::count),
     data("hexists", 2..=2, Keys::First, Get, hashes::exists),
-    data("hset", 3..=MANY, Keys::First, Put, hashes::set),
-    data("hmset", 3..=MANY, Keys::First, Put, hashes::set_many),
-    data("hsetnx", 3..=3, Keys::First, Put, hashes::set_if_absent),
-    data("hincrby", 3..=3, Keys::First, Put, hashes::increment),
-    data("hdel", 2..=MANY, Keys::First, Delete, hashes::delete),
+    data("hset", 3..=MANY, Keys::First, Put, hashes::set).when(Conditional::Always),
+    data("hmset", 3..=MANY, Keys::First, Put, hashes::set_many).when(Conditional::Always),
+    data("hsetnx", 3..=3, Keys::First, Put, hashes::set_if_absent).when(Conditional::Always),
+    data("hincrby", 3..=3, Keys::First, Put, hashes::increment).when(Conditional::Always),
+    data("hdel", 2..=MANY, Keys::First, Delete, hashes::delete).when(Conditional::Always),
     data("scan", 1..=MANY, Keys::None, List, keys::scan),
     data("keys", 1..=1, Keys::None, List, keys::list),
     data("dbsize", 0..=0, Keys::None, List, keys::count),
@@ -109,14 +128,33 @@ const fn data(
     operation: Operation,
     run: Handler,
 ) -> Command {
-    Command { name, argument_count, keys, operation: Some(operation), handler: run }
+    Command {
+        name,
+        argument_count,
+        keys,
+        conditional: Conditional::Never,
+        operation: Some(operation),
+        handler: run,
+    }
 }
 
 const fn control(name: &'static str, argument_count: RangeInclusive<usize>, run: Handler) -> Command {
-    Command { name, argument_count, keys: Keys::None, operation: None, handler: run }
+    Command {
+        name,
+        argument_count,
+        keys: Keys::None,
+        conditional: Conditional::Never,
+        operation: None,
+        handler: run,
+    }
 }
 
 impl Command {
+    const fn when(mut self, conditional: Conditional) -> Self {
+        self.conditional = conditional;
+        self
+    }
+
     /// Looks up a command, and checks its keys and the number of its arguments.
     pub(super) fn find(name: &[u8], arguments: Arguments<'_>) -> Result<&'static Self, Error> {
         let command = COMMANDS.iter().find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()));
@@ -162,6 +200,31 @@ impl Command {
                     && self
                         .keys_in(arguments)
                         .all(|key| node.can_answer_for(&database::stored_key(database, key)))
+            }
+        }
+    }
+
+    /// Adds the stored keys for which the command needs a turn.
+    #[inline]
+    pub(super) fn add_contested_keys(
+        &self,
+        node: &Node,
+        database: u8,
+        arguments: Arguments<'_>,
+        keys: &mut Vec<Vec<u8>>,
+    ) {
+        let is_condition =
+            |word: &&[u8]| [&b"nx"[..], b"xx", b"get"].iter().any(|name| word.eq_ignore_ascii_case(name));
+        match self.conditional {
+            Conditional::Never => {}
+            Conditional::WithOption if !arguments[2..].iter().any(is_condition) => {}
+            conditional => {
+                let stored = self.keys_in(arguments).map(|key| database::stored_key(database, key));
+                let contested = stored.filter(|key| {
+                    conditional != Conditional::ForHashes
+                        || node.get(key).is_some_and(|value| is_hash(value.bytes))
+                });
+                keys.extend(contested.map(Cow::into_owned));
             }
         }
     }

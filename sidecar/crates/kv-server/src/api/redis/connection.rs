@@ -5,6 +5,7 @@ use std::{
     io, mem,
     rc::Rc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use gossip::{MAX_ACK_DELAY, WaitProgress};
@@ -16,19 +17,23 @@ use sidecar_net::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::SemaphorePermit,
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 use super::{
     error::Error,
     parser::MAX_COMMAND_BYTES,
-    session::{Next, Session, StoreAccess},
+    session::{Next, Session, StoreAccess, TurnState},
 };
-use crate::api::{
-    ApiServer,
-    connection::{DRAIN_IDLE_TIMEOUT, LINGER_TIMEOUT, MAX_LINGER_BYTES, READ_TIMEOUT, WRITE_TIMEOUT},
-    input,
-    sync_gate::MAX_SYNC_WAIT,
+use crate::{
+    api::{
+        ApiServer,
+        connection::{DRAIN_IDLE_TIMEOUT, LINGER_TIMEOUT, MAX_LINGER_BYTES, READ_TIMEOUT, WRITE_TIMEOUT},
+        input,
+        output::MAX_BATCH_BYTES,
+        sync_gate::MAX_SYNC_WAIT,
+    },
+    turn::TurnGuard,
 };
 
 /// A connection that holds more input, queued commands and replies than this draws on the upload budget.
@@ -36,6 +41,9 @@ const MAX_UNRESERVED_BYTES: usize = 64 * 1024;
 
 /// A client with this many unread replies must read them before it can send more.
 const MAX_UNSENT_BYTES: usize = 4 << 20;
+
+/// A long pipeline of conditional commands gets replies at this interval, so that its client does not time out.
+const MAX_BATCH_DURATION: Duration = Duration::from_millis(100);
 
 struct Connection<'a> {
     api: &'a ApiServer,
@@ -68,7 +76,10 @@ impl Connection<'_> {
             if self.api.check_overload() {
                 return Err(Error::Overloaded);
             }
-            let next = self.process();
+            let mut next = self.process();
+            if next == Next::Turn {
+                next = Box::pin(self.process_in_turns()).await;
+            }
             if !self.session.client.written_keys.is_empty() {
                 Box::pin(self.replicate()).await;
             }
@@ -76,6 +87,10 @@ impl Connection<'_> {
                 Next::Input(length) => needed = length,
                 Next::Sync => {
                     Box::pin(self.wait_for_sync()).await;
+                    needed = 1;
+                }
+                Next::Turn => {
+                    self.session.contested_keys = Vec::new();
                     needed = 1;
                 }
                 Next::Close => break,
@@ -98,13 +113,15 @@ impl Connection<'_> {
         let revision = node.revision();
         node.expire_values(now);
         self.session.has_written = node.revision() != revision;
-        self.session.client.waits_for_peers = local.redis_waits_for_peers.get() && node.may_have_peers();
+        let has_peers = node.may_have_peers();
+        self.session.client.waits_for_peers = local.redis_waits_for_peers.get() && has_peers;
         let server = &self.api.redis;
         server.client_count.set(self.api.connection_wakers.borrow().len());
         let mut rest = buffer.filled();
-        let next = self
-            .session
-            .process(&mut StoreAccess { node: &mut node, now, stats: &local.stats, server }, &mut rest);
+        let next = self.session.process(
+            &mut StoreAccess { node: &mut node, has_peers, now, stats: &local.stats, server },
+            &mut rest,
+        );
         let consumed = buffer.filled().len() - rest.len();
         buffer.consume(consumed);
         self.input.take_if(|buffer| buffer.is_empty());
@@ -113,6 +130,25 @@ impl Connection<'_> {
             local.on_node_changed();
         }
         next
+    }
+
+    /// Runs conditional commands until a batch of replies is ready.
+    async fn process_in_turns(&mut self) -> Next {
+        let api = self.api;
+        let started_at = Instant::now();
+        let max_output = self.session.replies.output.bytes.len() + MAX_BATCH_BYTES;
+        loop {
+            let turn =
+                TurnGuard::acquire(&api.local_store, &mem::take(&mut self.session.contested_keys)).await;
+            self.session.turn = if turn.is_some() { TurnState::Granted } else { TurnState::TimedOut };
+            let next = self.process();
+            if next != Next::Turn
+                || self.session.replies.output.bytes.len() >= max_output
+                || started_at.elapsed() >= MAX_BATCH_DURATION
+            {
+                return next;
+            }
+        }
     }
 
     async fn replicate(&mut self) {

@@ -38,6 +38,11 @@ pub(super) enum Error {
     ReservedKey,
     #[error("EXECABORT Transaction discarded because of previous errors.")]
     Aborted,
+    #[error(
+        "TRYAGAIN the command did not run, because the other pods did not yield its keys within 5 s; retry, and \
+         check `sidecar kv status`"
+    )]
+    NoTurn,
     #[error("LOADING {0}")]
     NotSynced(&'static str),
     #[error(
@@ -51,6 +56,11 @@ pub(super) enum Error {
 }
 
 impl Error {
+    pub(super) const TOO_MANY_CONTESTED_KEYS: Self = Self::Refused {
+        message: "a conditional command or transaction is limited to 32768 keys; send fewer at a time",
+        reported_as: "a conditional command with too many keys",
+    };
+
     /// Counts the error if operators need to know of it, since libraries often swallow it.
     pub(super) fn record(&self, stats: &StoreStats) {
         if let Some(refusal) = self.refusal() {

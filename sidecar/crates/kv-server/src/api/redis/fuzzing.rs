@@ -25,8 +25,13 @@ fn run(mut input: &[u8], read_size: usize) -> Vec<u8> {
     node.set_members(now, [].into(), false);
     let now = Now { monotonic: Duration::from_secs(60), ..now };
     node.tick(now);
-    let mut store =
-        StoreAccess { node: &mut node, now, stats: &StoreStats::default(), server: &ServerState::default() };
+    let mut store = StoreAccess {
+        node: &mut node,
+        has_peers: false,
+        now,
+        stats: &StoreStats::default(),
+        server: &ServerState::default(),
+    };
     let mut session = Session::default();
     let mut next = Next::Input(1);
     while let Next::Input(needed) = next

@@ -69,7 +69,8 @@ fn set_name(call: &mut Call<'_>, name: &[u8]) -> Outcome {
 }
 
 pub(super) fn select(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
-    let database = u8::try_from(integer(arguments[0])?).ok().filter(|number| *number < DATABASE_COUNT);
+    integer(arguments[0])?;
+    let database = parse_database(arguments[0]);
     // Some clients ignore the error, and would carry on in the wrong database.
     call.client.has_quit = database.is_none();
     call.client.database = database.ok_or(Error::Refused {
@@ -77,6 +78,10 @@ pub(super) fn select(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
         reported_as: "select of a database above 15",
     })?;
     call.reply_ok()
+}
+
+pub(super) fn parse_database(argument: &[u8]) -> Option<u8> {
+    u8::try_from(integer(argument).ok()?).ok().filter(|number| *number < DATABASE_COUNT)
 }
 
 pub(super) fn ping(call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {

@@ -1,11 +1,14 @@
 //! Turns one client's input into replies, and queues the commands of its transaction.
 
-use gossip::{Node, Now};
+use std::mem;
+
+use gossip::{MAX_TURN_KEYS, Node, Now};
 
 use super::{
     call::{Arguments, Call, Client, Outcome},
     commands::Command,
     error::Error,
+    handshake::parse_database,
     parser::{MAX_ARGUMENTS, MAX_COMMAND_BYTES, Parsed, parse},
     reply::Replies,
     state::ServerState,
@@ -23,7 +26,19 @@ pub(super) struct Session {
     pub(super) has_written: bool,
     /// Whether commands that need the initial sync fail instead of waiting.
     pub(super) is_sync_overdue: bool,
+    /// The keys for which the next command waits for a turn.
+    pub(super) contested_keys: Vec<Vec<u8>>,
+    pub(super) turn: TurnState,
     transaction: Option<Transaction>,
+}
+
+/// The result of waiting for the next command's turn.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum TurnState {
+    #[default]
+    NotRequested,
+    Granted,
+    TimedOut,
 }
 
 #[derive(Default)]
@@ -38,6 +53,7 @@ struct Transaction {
 pub(super) struct StoreAccess<'a> {
     pub(super) node: &'a mut Node,
     pub(super) now: Now,
+    pub(super) has_peers: bool,
     pub(super) stats: &'a StoreStats,
     pub(super) server: &'a ServerState,
 }
@@ -48,6 +64,8 @@ pub(super) enum Next {
     /// At least this many bytes of input.
     Input(usize),
     Sync,
+    /// A turn with [`Session::contested_keys`].
+    Turn,
     Close,
 }
 
@@ -66,7 +84,9 @@ impl Session {
                     return Next::Close;
                 }
             };
-            match self.dispatch(store, &words, raw) {
+            let turn = mem::take(&mut self.turn);
+            match self.dispatch(store, &words, raw, turn) {
+                Ok(()) if !self.contested_keys.is_empty() => return Next::Turn,
                 Ok(()) if self.client.has_quit => return Next::Close,
                 Ok(()) => {}
                 Err(Error::NotSynced(_)) if !self.is_sync_overdue => return Next::Sync,
@@ -88,11 +108,27 @@ impl Session {
         self.transaction.as_ref().map(|transaction| transaction.input.len())
     }
 
-    fn dispatch(&mut self, store: &mut StoreAccess<'_>, words: Arguments<'_>, raw: &[u8]) -> Outcome {
+    fn dispatch(
+        &mut self,
+        store: &mut StoreAccess<'_>,
+        words: Arguments<'_>,
+        raw: &[u8],
+        turn: TurnState,
+    ) -> Outcome {
         let [name, arguments @ ..] = words else { return Ok(()) };
         let command = Command::find(name, arguments)?;
         if !command.can_run(store.node, self.client.database, arguments) {
             return Err(Error::NotSynced(sync_gate::explain(store.node)));
+        }
+        if turn == TurnState::NotRequested && store.has_peers {
+            self.find_contested_keys(store.node, command, arguments);
+            match self.contested_keys.len() {
+                0 => {}
+                1..=MAX_TURN_KEYS => return Ok(()),
+                _ => return Err(self.abandon_command(Error::TOO_MANY_CONTESTED_KEYS)),
+            }
+        } else if turn == TurnState::TimedOut {
+            return Err(self.abandon_command(Error::NoTurn));
         }
         match (command.name, &mut self.transaction) {
             ("multi", None) => {
@@ -118,6 +154,35 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// Collects the keys that need a turn, if `command` is about to run or to run a transaction.
+    #[inline]
+    fn find_contested_keys(&mut self, node: &Node, command: &Command, arguments: Arguments<'_>) {
+        let mut database = self.client.database;
+        let Some(transaction) = &self.transaction else {
+            return command.add_contested_keys(node, database, arguments, &mut self.contested_keys);
+        };
+        if command.name != "exec" || transaction.has_failed {
+            return;
+        }
+        let mut input = transaction.input.as_slice();
+        let mut words = Vec::new();
+        for command in &transaction.commands {
+            let Ok(Parsed::Complete(length)) = parse(input, &mut words) else { return };
+            input = &input[length..];
+            if command.name == "select" {
+                database = parse_database(words[1]).unwrap_or(database);
+            }
+            command.add_contested_keys(node, database, &words[1..], &mut self.contested_keys);
+        }
+    }
+
+    /// Gives up on the command or transaction that needs a turn.
+    fn abandon_command(&mut self, error: Error) -> Error {
+        self.contested_keys = Vec::new();
+        self.transaction = None;
+        error
     }
 
     fn commit(&mut self, store: &mut StoreAccess<'_>) -> Outcome {
