@@ -28,6 +28,8 @@ COMMANDS = [
     *(f"{name} <key> <field>" for name in ["HGET", "HEXISTS", "HDEL"]),
     "HMGET <key> <field> <field>",
     "HLEN <key>",
+    *(f"EVAL return(redis.pcall('{name}',KEYS[1])) 1 <key>" for name in ["get", "del", "type", "hlen"]),
+    "EVAL return{redis.call('set',KEYS[1],ARGV[1],'nx'),#ARGV[1]/2,redis.sha1hex(ARGV[1])} 1 <key> <value>",
     "PING",
     "SELECT <database>",
     "DBSIZE",

@@ -61,6 +61,21 @@ impl Output {
         self.values.truncate(self.values.partition_point(|(offset, _)| *offset <= length));
     }
 
+    /// Copies an output of which nothing has been sent, unless it exceeds `max_bytes`.
+    pub(super) fn to_vec(&self, node: &Node, max_bytes: usize) -> Option<Vec<u8>> {
+        let mut copy = Vec::new();
+        let mut start = 0;
+        for (offset, pin) in &self.values {
+            copy.extend_from_slice(&self.bytes[start..*offset]);
+            copy.extend_from_slice(
+                node.read_pinned(pin).filter(|value| copy.len() + value.len() <= max_bytes)?,
+            );
+            start = *offset;
+        }
+        copy.extend_from_slice(&self.bytes[start..]);
+        Some(copy)
+    }
+
     /// Performs one write, and drops what it has sent.
     pub(super) fn poll_send(
         &mut self,

@@ -14,6 +14,7 @@ mod problems;
 mod redis;
 mod redis_databases;
 mod redis_hashes;
+mod redis_scripts;
 mod redis_turns;
 mod restarts;
 mod snapshots;

@@ -46,7 +46,7 @@ async fn reserved_keys_are_protected() {
 
 #[tokio::test]
 async fn unsupported_command_explains_and_aborts_transaction() {
-    for command in ["EVAL a 0", "WATCH a", "LPUSH a 1", "XADD a * b 1", "SUBSCRIBE a"] {
+    for command in ["FCALL a 0", "WATCH a", "LPUSH a 1", "XADD a * b 1", "SUBSCRIBE a"] {
         let (_store, client) = start(TestStore::with_config).await;
         let replies = run(client, &["MULTI", "SET a 1", command, "EXEC", "DBSIZE"]).await;
         assert!(

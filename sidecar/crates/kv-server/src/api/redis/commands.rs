@@ -13,7 +13,7 @@ use super::{
     expiry::{self, TimeFormat, expire},
     handshake,
     hash::is_hash,
-    hashes, info, keys,
+    hashes, info, keys, scripts,
     strings::{self, set},
     unsupported,
 };
@@ -37,6 +37,8 @@ enum Keys {
     First,
     Each,
     Pairs,
+    /// As many as the second argument says. The handler gets them as the client sent them.
+    Declared,
 }
 
 /// When a command's writes depend on what it reads, so that only one pod at a time may run it for a key.
@@ -100,6 +102,12 @@ static COMMANDS: &[Command] = &[
     data("hsetnx", 3..=3, Keys::First, Put, hashes::set_if_absent).when(Conditional::Always),
     data("hincrby", 3..=3, Keys::First, Put, hashes::increment).when(Conditional::Always),
     data("hdel", 2..=MANY, Keys::First, Delete, hashes::delete).when(Conditional::Always),
+    data("eval", 2..=MANY, Keys::Declared, Put, |call, args| scripts::eval(call, args, run_for_script))
+        .when(Conditional::Always),
+    data("evalsha", 2..=MANY, Keys::Declared, Put, |call, args| {
+        scripts::eval_by_digest(call, args, run_for_script)
+    })
+    .when(Conditional::Always),
     data("scan", 1..=MANY, Keys::None, List, keys::scan),
     data("keys", 1..=1, Keys::None, List, keys::list),
     data("dbsize", 0..=0, Keys::None, List, keys::count),
@@ -118,8 +126,27 @@ static COMMANDS: &[Command] = &[
     control("select", 1..=1, handshake::select),
     control("client", 1..=MANY, handshake::client),
     control("info", 0..=MANY, info::info),
+    control("script", 1..=MANY, scripts::manage),
     control("quit", 0..=MANY, handshake::quit),
 ];
+
+/// Runs a command of a script. The script has a turn only with the keys that it has declared.
+fn run_for_script(call: &mut Call<'_>, words: Arguments<'_>, declared: Arguments<'_>) -> Outcome {
+    let [name, arguments @ ..] = words else {
+        return Err(Error::Invalid("Please specify at least one argument for this call"));
+    };
+    let command = Command::find(name, arguments)?;
+    if matches!(command.keys, Keys::None | Keys::Declared)
+        || !command.keys_in(arguments).all(|key| declared.contains(&key))
+    {
+        return Err(Error::Refused {
+            message: "a script can only run commands on the keys that it declares; pass each key in KEYS",
+            reported_as: "a script that reaches beyond its declared keys",
+        });
+    }
+    call.name = command.name;
+    command.run(call, arguments)
+}
 
 const fn data(
     name: &'static str,
@@ -171,7 +198,8 @@ impl Command {
     /// Runs the command. Its handler gets the keys in the form in which they are stored.
     pub(super) fn run(&self, call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
         let database = call.client.database;
-        if self.keys_in(arguments).all(|key| database::is_plain(database, key)) {
+        if self.keys_in(arguments).all(|key| database::is_plain(database, key)) || self.keys == Keys::Declared
+        {
             return (self.handler)(call, arguments);
         }
         let keys: Vec<Cow<'_, [u8]>> =
@@ -235,6 +263,7 @@ impl Command {
             Keys::First => (&arguments[..1], 1),
             Keys::Each => (arguments, 1),
             Keys::Pairs => (arguments, 2),
+            Keys::Declared => (scripts::split_keys(arguments).unwrap_or_default().0, 1),
         };
         keys.iter().copied().step_by(step)
     }

@@ -15,7 +15,7 @@ pub(super) enum Error {
     /// phpredis turns `ERR` into `false`, but raises an exception for `NOPERM`.
     #[error(
         "NOPERM unknown command '{name}': this is the sidecar's key-value store, not Redis; it has strings, \
-         counters, hashes and expiry, but no scripts, WATCH, lists, sets, streams or pub/sub"
+         counters, hashes, scripts and expiry, but no WATCH, lists, sets, streams or pub/sub"
     )]
     Unknown { name: String, reported_as: &'static str },
     #[error("ERR unknown command '{0}': this is the sidecar's key-value store, not Redis")]
@@ -32,6 +32,11 @@ pub(super) enum Error {
     Invalid(&'static str),
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
     WrongType,
+    #[error("NOSCRIPT No matching script. Please use EVAL.")]
+    NoScript,
+    /// The text includes the first word.
+    #[error("{0}")]
+    FromScript(String),
     #[error("NOPROTO unsupported protocol version")]
     ProtocolVersion,
     #[error("NOPERM keys under sidecar-logins/ are reserved for the sidecar; use another prefix")]

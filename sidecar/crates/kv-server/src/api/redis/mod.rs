@@ -15,6 +15,8 @@ mod info;
 mod keys;
 mod parser;
 mod reply;
+mod script_cache;
+mod scripts;
 mod session;
 mod state;
 mod strings;

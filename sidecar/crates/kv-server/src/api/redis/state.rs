@@ -1,11 +1,17 @@
 //! The state that all Redis clients of a store share.
 
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
 
 use gossip::database::DATABASE_COUNT;
 
+use super::script_cache::ScriptCache;
+
 #[derive(Default)]
 pub(in crate::api) struct ServerState {
+    pub(super) scripts: RefCell<ScriptCache>,
     pub(super) client_count: Cell<usize>,
     pub(super) commands: Cell<u64>,
     pub(super) hits: Cell<u64>,

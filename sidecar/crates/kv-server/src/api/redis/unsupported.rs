@@ -6,15 +6,15 @@ use super::error::Error;
 const PROBES: &str = "cluster command config latency memory module role sentinel slowlog";
 
 /// Only these names are reported, because other input may be a secret that was sent to the wrong port.
-const DATA_COMMANDS: &str = "append bitcount bitfield bitop bitpos blmove blmpop blpop brpop brpoplpush bzpopmax \
-    bzpopmin copy dump eval eval_ro evalsha evalsha_ro expiretime fcall function geoadd geosearch getbit getrange \
-    hexpire hincrbyfloat hrandfield hscan \
-    incrbyfloat lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim move object \
-    pexpiretime pfadd pfcount psubscribe publish pubsub randomkey restore rpop rpoplpush rpush \
-    rpushx sadd scard script sdiff setbit setrange sinter sismember smembers smismember smove sort spop srandmember \
-    srem sscan subscribe sunion swapdb time touch unwatch wait watch xack xadd xgroup xlen xrange xread xreadgroup \
-    zadd zcard zcount zincrby zpopmax zpopmin zrange zrangebyscore zrank zrem zremrangebyrank zremrangebyscore \
-    zrevrange zscan zscore";
+const DATA_COMMANDS: &str = "\
+    append bitcount bitfield bitop bitpos blmove blmpop blpop brpop brpoplpush bzpopmax bzpopmin copy dump \
+    eval_ro evalsha_ro expiretime fcall function geoadd geosearch getbit getrange hexpire hincrbyfloat \
+    hrandfield hscan incrbyfloat lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset \
+    ltrim move object pexpiretime pfadd pfcount psubscribe publish pubsub randomkey restore rpop rpoplpush \
+    rpush rpushx sadd scard sdiff setbit setrange sinter sismember smembers smismember smove sort spop \
+    srandmember srem sscan subscribe sunion swapdb time touch unwatch wait watch xack xadd xgroup xlen \
+    xrange xread xreadgroup zadd zcard zcount zincrby zpopmax zpopmin zrange zrangebyscore zrank zrem \
+    zremrangebyrank zremrangebyscore zrevrange zscan zscore";
 
 /// Returns the error for a command that is not in the store's table.
 pub(super) fn refuse(name: &[u8]) -> Error {
