@@ -189,7 +189,7 @@ impl Command {
         if !command.argument_count.contains(&arguments.len()) {
             return Err(Error::Arity(command.name));
         }
-        if command.keys_in(arguments).any(|key| key.starts_with(RESERVED_PREFIX)) {
+        if !command.all_keys(arguments, |key| !key.starts_with(RESERVED_PREFIX)) {
             return Err(Error::ReservedKey);
         }
         Ok(command)
@@ -198,8 +198,7 @@ impl Command {
     /// Runs the command. Its handler gets the keys in the form in which they are stored.
     pub(super) fn run(&self, call: &mut Call<'_>, arguments: Arguments<'_>) -> Outcome {
         let database = call.client.database;
-        if self.keys_in(arguments).all(|key| database::is_plain(database, key)) || self.keys == Keys::Declared
-        {
+        if self.all_keys(arguments, |key| database::is_plain(database, key)) || self.keys == Keys::Declared {
             return (self.handler)(call, arguments);
         }
         let keys: Vec<Cow<'_, [u8]>> =
@@ -254,6 +253,14 @@ impl Command {
                 });
                 keys.extend(contested.map(Cow::into_owned));
             }
+        }
+    }
+
+    /// Tests each key, with a shortcut for the most frequent commands.
+    fn all_keys(&self, arguments: Arguments<'_>, test: impl Fn(&[u8]) -> bool) -> bool {
+        match self.keys {
+            Keys::First => test(arguments[0]),
+            _ => self.keys_in(arguments).all(test),
         }
     }
 

@@ -130,6 +130,10 @@ impl Session {
         } else if turn == TurnState::TimedOut {
             return Err(self.abandon_command(Error::NoTurn));
         }
+        if command.operation.is_some() && self.transaction.is_none() {
+            self.run(store, command, arguments);
+            return Ok(());
+        }
         match (command.name, &mut self.transaction) {
             ("multi", None) => {
                 self.transaction = Some(Transaction::default());
