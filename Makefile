@@ -206,9 +206,9 @@ test-brokers: build ## Run Kafka, MongoDB and RabbitMQ clients through the sidec
 	$(CARGO) test --workspace --test brokers
 
 .PHONY: test-redis
-test-redis: test-images ## Compare the store with Valkey through three clients, and run Django and express-session on it in a cluster (not in `test-all`; needs Node.js 20)
-	hack/install-packages curl openjdk-17-jdk-headless:javac
-	$(REDIS_PYTHON) e2e/tests/redis_clients/check.py $(DEBUG)/sidecar comparison recipes stalled_peer
+test-redis: test-images ## Compare the store with Valkey through clients and libraries, and run Django and express-session on it in a cluster (not in `test-all`; needs Node.js 20)
+	hack/install-packages curl openjdk-17-jdk-headless:javac php-cli:php php-redis:/usr/share/doc/php-redis php-illuminate-cache:/usr/share/php/Illuminate/Cache php-illuminate-redis:/usr/share/php/Illuminate/Redis ruby-activesupport:/usr/share/doc/ruby-activesupport ruby-redis:/usr/share/doc/ruby-redis ruby-rack-attack:/usr/share/doc/ruby-rack-attack
+	$(REDIS_PYTHON) e2e/tests/redis_clients/check.py $(DEBUG)/sidecar comparison libraries races recipes stalled_peer
 	e2e/tests/redis_clients/applications/build >/dev/null
 	TESTS=redis_clients e2e/run --nocapture
 

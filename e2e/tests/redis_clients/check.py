@@ -7,10 +7,12 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -18,6 +20,7 @@ import sequences
 from servers import REPO, Store, output, prepare_group, start_group, start_valkey, tool, wait_until
 
 HERE = Path(__file__).parent
+NODE_PACKAGES = ["express-rate-limit@8.7.6", "ioredis@6.2.0", "rate-limit-redis@6.0.1", "rate-limiter-flexible@11.7.1"]
 
 
 def comparison(stack: ExitStack, sidecar: str) -> None:
@@ -41,6 +44,57 @@ def comparison(stack: ExitStack, sidecar: str) -> None:
             for line, *replies in zip(lines, *map(str.splitlines, runs), strict=True):
                 assert len({sequences.normalize(line, reply) for reply in replies}) == 1, "\n".join([line, *replies])
             seed += 1
+
+
+def libraries(stack: ExitStack, sidecar: str) -> None:
+    valkey = start_valkey(stack)
+    stores = start_group(stack, sidecar, 3)
+    sources = HERE / "libraries"
+    python = output(REPO / "hack/tool", "python-clients", sources / "requirements.txt").strip()
+    packages = stack.enter_context(tempfile.TemporaryDirectory())
+    output("npm", "install", "--silent", "--ignore-scripts", "--prefix", packages, *NODE_PACKAGES)
+    spring = f"{tool('spring-data-redis')}/*:{tool('spring-session')}/*"
+    programs = {
+        "Laravel": ["php", sources / "laravel.php"],
+        "Rails": ["ruby", sources / "rails.rb"],
+        "django-redis": [python, sources / "django_redis_site.py"],
+        "Flask-Limiter": [python, sources / "flask_limiter_site.py"],
+        "rate-limit-redis, rate-limiter-flexible": ["node", shutil.copy(sources / "limiters.cjs", packages)],
+        "Spring": ["java", "-cp", spring, sources / "Spring.java"],
+    }
+    for name, program in programs.items():
+        results = []
+        for pods in ([valkey] * 3, stores):
+            pods[0].client.flushall()
+            results.append(output(*program, *(pod.port for pod in pods)))
+        print(name, *results[1].split())
+        assert results[0] == results[1], results
+        assert not any(json.loads(store.request("GET", "/status"))["problems"] for store in stores)
+
+
+def races(stack: ExitStack, sidecar: str) -> None:
+    """Lets three pods race for each key, while one after another is replaced."""
+    stores = start_group(stack, sidecar, 3)
+    pool = stack.enter_context(ThreadPoolExecutor(4))
+
+    def replace(store: Store) -> None:
+        store.stop()
+        store.start(sidecar)
+        wait_until(store.client.scan)
+
+    def claim(store: Store, key: int) -> bool:
+        return bool(store.client.set(str(key), "mine", nx=True))
+
+    replaced = stores[0]
+    replacement = pool.submit(replace, replaced)
+    for key in range(10_000):
+        if key % 1000 == 999:
+            replacement.result()
+            replaced = stores[key // 1000 % 3]
+            replacement = pool.submit(replace, replaced)
+        running = [store for store in stores if replacement.done() or store is not replaced]
+        assert sum(pool.map(claim, running, [key] * len(running))) == 1, key
+    replacement.result()
 
 
 def recipes(stack: ExitStack, sidecar: str) -> None:
@@ -120,7 +174,7 @@ def upgrade(stack: ExitStack, sidecar: str) -> None:
     assert last.client.incr("count") == 701 and last.client.ttl("count") > 3000
 
 
-TESTS = {test.__name__: test for test in (comparison, recipes, stalled_peer, upgrade)}
+TESTS = {test.__name__: test for test in (comparison, libraries, races, recipes, stalled_peer, upgrade)}
 for test_name in sys.argv[2:]:
     with ExitStack() as servers:
         TESTS[test_name](servers, sys.argv[1])
