@@ -182,7 +182,7 @@ impl Services {
     pub(super) fn problems(&self) -> Vec<SidecarProblem> {
         let mut problems = Vec::from_iter(self.identity.problem());
         problems.extend(self.listeners.kv_service().problems());
-        problems.extend(sidecar_net::memory::problem());
+        problems.extend(sidecar_net::memory::problems());
         problems.extend(self.files.problems());
         problems.extend(sidecar_base::watched_file::reload_failures().iter().map(|failure| {
             let problem = failure.problem.clone().with_context("the previous contents stay in use");

@@ -27,7 +27,7 @@ const DISTANT_PERCENT: usize = 75;
 /// The share of pipes and large copy buffers.
 const LARGE_READ_PERCENT: usize = 20;
 /// Stands in for the limit of a process that has none.
-const DEFAULT_LIMIT: usize = 1 << 30;
+pub(super) const DEFAULT_LIMIT: usize = 1 << 30;
 /// The first waiter polls, so that returning memory never has to wake anyone.
 const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -1,7 +1,7 @@
 //! Reads the memory limit and usage of this process's cgroup, in version 1 or 2.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -53,7 +53,12 @@ impl MemoryCgroup {
     }
 
     pub(super) fn limit(&self) -> Option<u64> {
-        self.read_number(self.names.limit).filter(|limit| (1..MAX_LIMIT).contains(limit))
+        self.read_limit().ok().flatten()
+    }
+
+    /// Like [`Self::limit`], but tells a failure from the lack of a limit.
+    pub(super) fn read_limit(&self) -> io::Result<Option<u64>> {
+        Ok(self.read_number(self.names.limit)?.filter(|limit| (1..MAX_LIMIT).contains(limit)))
     }
 
     /// Version 1 accounts for socket buffers separately.
@@ -63,7 +68,7 @@ impl MemoryCgroup {
 
     /// Returns the usage, including the kernel's memory and the page cache.
     pub(super) fn usage(&self) -> Option<u64> {
-        self.read_number(self.names.usage)
+        self.read_number(self.names.usage).ok()?
     }
 
     /// This takes the kernel much longer than [`Self::usage`].
@@ -73,8 +78,8 @@ impl MemoryCgroup {
         Some(UsageDetails { page_cache, anonymous: parse_field(&text, self.names.anonymous)? })
     }
 
-    fn read_number(&self, name: &str) -> Option<u64> {
-        fs::read_to_string(self.directory.join(name)).ok()?.trim().parse().ok()
+    fn read_number(&self, name: &str) -> io::Result<Option<u64>> {
+        Ok(fs::read_to_string(self.directory.join(name))?.trim().parse().ok())
     }
 }
 

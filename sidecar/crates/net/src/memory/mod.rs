@@ -6,22 +6,23 @@
 
 mod budget;
 mod cgroup;
+mod controller;
 mod demand;
 mod stalls;
 
 use std::{
-    sync::{
-        LazyLock,
-        atomic::{AtomicU8, AtomicU64, Ordering},
-    },
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
-use crds::diagnosis::{Code, SidecarProblem};
-use parking_lot::Mutex;
-use sidecar_base::{housekeeping::record_activity, minute_window::MinuteWindow};
+use crds::diagnosis::SidecarProblem;
+use sidecar_base::housekeeping::record_activity;
 
-use self::cgroup::{MemoryCgroup, own_anonymous_bytes};
+use self::{
+    budget::DEFAULT_LIMIT,
+    cgroup::{MemoryCgroup, own_anonymous_bytes},
+    controller::{Controller, Incident, Measurement, high_threshold},
+};
 pub use self::{
     budget::{BUDGET, Budget, MAX_INITIAL_SIZE, OpenCount, Reservation},
     demand::Demand,
@@ -37,20 +38,9 @@ use crate::limits::LogThrottle;
 pub const GUARANTEED_CONCURRENCY: usize = 32;
 /// A buffer counts as unused after this long without bulk data.
 pub(crate) const IDLE_PERIOD: Duration = Duration::from_secs(1);
-const HIGH_PERCENT: u8 = 70;
-const FULL_PERCENT: u8 = 80;
-const CRITICAL_PERCENT: u8 = 90;
-const MIN_MEASURE_INTERVAL: Duration = Duration::from_millis(1);
-const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 static CGROUP: LazyLock<Option<MemoryCgroup>> = LazyLock::new(MemoryCgroup::for_this_process);
-static PERCENT_USED: AtomicU8 = AtomicU8::new(0);
-static NEXT_MEASUREMENT: Mutex<Option<Instant>> = Mutex::new(None);
-static STORED_BYTES: AtomicU64 = AtomicU64::new(0);
-/// The cause of the last rejection, and its fix.
-static LAST_REJECTION: Mutex<Option<(&str, &str)>> = Mutex::new(None);
-static REJECTIONS: AtomicU64 = AtomicU64::new(0);
-static RECENT_REJECTIONS: Mutex<MinuteWindow<1>> = Mutex::new(MinuteWindow::new([0]));
+static CONTROLLER: Controller = Controller::new(&BUDGET);
 static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
 
 /// Each level adds to the measures of the previous one.
@@ -68,37 +58,16 @@ pub enum MemoryLevel {
 /// Returns the level as of the latest measurement.
 #[inline]
 pub fn level() -> MemoryLevel {
-    match PERCENT_USED.load(Ordering::Relaxed) {
-        CRITICAL_PERCENT.. => MemoryLevel::Critical,
-        FULL_PERCENT.. => MemoryLevel::Full,
-        HIGH_PERCENT.. => MemoryLevel::High,
-        _ => MemoryLevel::Normal,
-    }
+    CONTROLLER.level()
 }
 
 /// Like [`level`], but measures first if usage may have grown much. Call this when taking on more work.
 pub fn refresh_level() -> MemoryLevel {
     if let Some(cgroup) = &*CGROUP
-        && let Some(mut next) = NEXT_MEASUREMENT.try_lock()
-        && *next < Some(Instant::now())
+        && CONTROLLER.refresh(Instant::now(), || measure(cgroup))
+        && (BUDGET.headroom() == 0 || BUDGET.is_contended())
     {
-        // The files cannot be opened while descriptors are exhausted, which must not lift the budget.
-        let Some((used, limit)) = measure(cgroup) else {
-            PERCENT_USED.store(0, Ordering::Relaxed);
-            *next = Some(Instant::now() + MAX_MEASURE_INTERVAL);
-            return MemoryLevel::Normal;
-        };
-        let stored = STORED_BYTES.load(Ordering::Relaxed).min(used).min(limit - 1);
-        let (used, limit) = (used - stored, limit - stored);
-        PERCENT_USED.store((used * 100 / limit).min(100) as u8, Ordering::Relaxed);
-        let headroom = high_threshold(limit).saturating_sub(used);
-        BUDGET.update(limit as usize, headroom as usize);
-        if headroom == 0 || BUDGET.is_contended() {
-            record_activity();
-        }
-        // Usage grows by no more than about a byte per nanosecond. Near the limit, each level must be seen in time.
-        let interval = Duration::from_nanos(headroom.max(limit.saturating_sub(used) / 8));
-        *next = Some(Instant::now() + interval.clamp(MIN_MEASURE_INTERVAL, MAX_MEASURE_INTERVAL));
+        record_activity();
     }
     level()
 }
@@ -115,54 +84,48 @@ pub(crate) fn limit_includes_sockets() -> bool {
 /// Excludes the key-value store's data from both the usage and the limit. Rejections cannot free that memory, so a
 /// large store would otherwise look like an overload that never ends.
 pub fn set_stored_bytes(bytes: u64) {
-    STORED_BYTES.store(bytes, Ordering::Relaxed);
+    CONTROLLER.set_stored_bytes(bytes);
 }
 
 /// Counts and logs a connection or request that was given up for lack of memory.
 pub fn record_rejection() {
-    record("rejecting traffic because memory is short", "raise the sidecar's memory limit or add replicas");
+    record(Incident::RejectedForMemory, 1);
 }
 
 pub(crate) fn record_rejection_at_connection_limit() {
-    record("rejecting traffic at the connection limit", "raise the open file limit or add replicas");
+    record(Incident::RejectedAtConnectionLimit, 1);
 }
 
-fn record(message: &'static str, fix: &'static str) {
-    REJECTIONS.fetch_add(1, Ordering::Relaxed);
-    *LAST_REJECTION.lock() = Some((message, fix));
+fn record(incident: Incident, count: u64) {
+    CONTROLLER.record(incident, count);
     if LOG_THROTTLE.should_log() {
-        let percent_used = PERCENT_USED.load(Ordering::Relaxed);
+        let (message, fix) = incident.describe();
+        let percent_used = CONTROLLER.percent_used();
         tracing::warn!(limit_mib = limit().map(|limit| limit >> 20), percent_used, "{message}; {fix}");
     }
 }
 
-/// Returns a problem if traffic was rejected in about the last minute.
-pub fn problem() -> Option<SidecarProblem> {
-    let (message, fix) = (*LAST_REJECTION.lock())?;
-    let [failed_calls] = RECENT_REJECTIONS.lock().update([rejection_count()]);
-    (failed_calls > 0).then(|| SidecarProblem {
-        failed_calls,
-        ..SidecarProblem::new(Code::Overloaded, "the sidecar", message, fix)
-    })
+/// Returns how a shortage has affected traffic in about the last minute.
+pub fn problems() -> Vec<SidecarProblem> {
+    CONTROLLER.problems()
 }
 
 pub fn rejection_count() -> u64 {
-    REJECTIONS.load(Ordering::Relaxed)
+    CONTROLLER.count(Incident::RejectedForMemory) + CONTROLLER.count(Incident::RejectedAtConnectionLimit)
 }
 
-/// Returns the bytes that the kernel cannot reclaim, or an upper bound if that is low, and the limit.
-fn measure(cgroup: &MemoryCgroup) -> Option<(u64, u64)> {
-    let limit = cgroup.limit()?;
+fn measure(cgroup: &MemoryCgroup) -> Option<Measurement> {
+    let Some(limit) = cgroup.read_limit().ok()? else {
+        // The limit was removed while the process ran.
+        return Some(Measurement { used: 0, limit: DEFAULT_LIMIT as u64 });
+    };
     let usage = cgroup.usage()?;
     if usage < high_threshold(limit) / 2 {
-        return Some((usage, limit));
+        return Some(Measurement { used: usage, limit });
     }
     let details = cgroup.details()?;
     // Shedding load does not help if an application in the same cgroup has most of the memory.
     let own = own_anonymous_bytes()?;
-    Some((if own < details.anonymous / 2 { own } else { usage.saturating_sub(details.page_cache) }, limit))
-}
-
-fn high_threshold(limit: u64) -> u64 {
-    limit / 100 * u64::from(HIGH_PERCENT)
+    let used = if own < details.anonymous / 2 { own } else { usage.saturating_sub(details.page_cache) };
+    Some(Measurement { used, limit })
 }

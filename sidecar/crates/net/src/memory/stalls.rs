@@ -1,15 +1,11 @@
 //! Handles transfers that take their memory only after their connections were admitted.
 
-use std::{
-    io,
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
-    time::Duration,
-};
+use std::{io, time::Duration};
 
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    BUDGET, GUARANTEED_CONCURRENCY, MAX_INITIAL_SIZE, MemoryLevel, PERCENT_USED, record_rejection,
+    BUDGET, CONTROLLER, GUARANTEED_CONCURRENCY, MAX_INITIAL_SIZE, MemoryLevel, record_rejection,
     refresh_level,
 };
 use crate::Stream;
@@ -25,9 +21,6 @@ const FIRST_STALL_PERCENT: u8 = 92;
 const ANY_STALL_PERCENT: u8 = 95;
 /// How long a new transfer may take to fill its buffers.
 const FILL_TIME: Duration = Duration::from_millis(250);
-
-/// The number of running transfers that have had to wait for their readers.
-static STALLED_TRANSFERS: AtomicUsize = AtomicUsize::new(0);
 
 /// The last defense against an OOM kill, for connections that were idle and then fill their buffers all at once.
 #[derive(Debug, Default)]
@@ -69,10 +62,10 @@ impl StallGuard {
         let max_percent = if std::mem::replace(&mut self.has_stalled, true) {
             ANY_STALL_PERCENT
         } else {
-            STALLED_TRANSFERS.fetch_add(1, Relaxed);
+            CONTROLLER.begin_stall();
             FIRST_STALL_PERCENT
         };
-        if sheds_at(max_percent) {
+        if CONTROLLER.are_many_stalled() && sheds_at(max_percent) {
             return Err(io::Error::new(
                 io::ErrorKind::OutOfMemory,
                 "the reader is slow, and memory is short",
@@ -85,7 +78,7 @@ impl StallGuard {
 impl Drop for StallGuard {
     fn drop(&mut self) {
         if self.has_stalled {
-            STALLED_TRANSFERS.fetch_sub(1, Relaxed);
+            CONTROLLER.end_stall();
         }
     }
 }
@@ -97,7 +90,7 @@ impl AcceptPacer {
 
     /// Waits if the sockets that were opened recently, and are still open, could use up the free memory.
     pub(crate) async fn wait(&mut self) {
-        if !are_many_stalled() || refresh_level() >= MemoryLevel::Full {
+        if !CONTROLLER.are_many_stalled() || refresh_level() >= MemoryLevel::Full {
             return;
         }
         if BUDGET.open_count() >= self.max_open && Instant::now() < self.period_end {
@@ -114,19 +107,13 @@ impl AcceptPacer {
 /// Returns `true`, and counts a rejection, if there is no memory for `bytes` that no reader is waiting for.
 #[inline]
 pub(crate) fn must_shed_backlog(bytes: usize) -> bool {
-    bytes >= MIN_BACKLOG_BYTES && sheds_at(ANY_STALL_PERCENT)
+    bytes >= MIN_BACKLOG_BYTES && CONTROLLER.are_many_stalled() && sheds_at(ANY_STALL_PERCENT)
 }
 
 fn sheds_at(percent: u8) -> bool {
-    let is_shed = are_many_stalled()
-        && refresh_level() == MemoryLevel::Critical
-        && PERCENT_USED.load(Relaxed) >= percent;
+    let is_shed = refresh_level() == MemoryLevel::Critical && CONTROLLER.percent_used() >= percent;
     if is_shed {
         record_rejection();
     }
     is_shed
-}
-
-fn are_many_stalled() -> bool {
-    STALLED_TRANSFERS.load(Relaxed) > GUARANTEED_CONCURRENCY
 }
