@@ -7,8 +7,8 @@ use sidecar_base::{housekeeping::HousekeepingTimer, release_free_memory};
 
 use crate::{
     Worker, buffer,
-    memory::{self, BUDGET, MemoryLevel},
-    socket_buffers,
+    memory::{self, MemoryLevel},
+    socket_buffers::GROWN_SOCKETS,
 };
 
 /// How long releases continue after a shortage, while its connections close.
@@ -20,8 +20,9 @@ pub async fn run(workers: Vec<Worker>) {
     let mut timer = HousekeepingTimer::default();
     loop {
         timer.tick().await;
-        socket_buffers::reclaim_idle(BUDGET.take_starvation_flag());
-        if memory::refresh_level() > MemoryLevel::Normal {
+        let level = memory::refresh_level();
+        GROWN_SOCKETS.sweep(Instant::now(), level);
+        if level > MemoryLevel::Normal {
             release_until = Instant::now() + RELEASE_PERIOD;
         }
         if Instant::now() < release_until {

@@ -29,12 +29,15 @@ use tokio::io::{
     unix::{AsyncFd, AsyncFdReadyGuard},
 };
 
-use super::{memory::BUDGET, options, socket_buffers::SocketBuffers};
+use super::{
+    options,
+    socket_buffers::{GROWN_SOCKETS, SocketBuffers},
+};
 
 /// A TCP connection registered with the runtime of its thread.
 pub struct AsyncTcpStream {
     socket: AsyncFd<Arc<TcpStream>>,
-    buffers: Box<SocketBuffers>,
+    buffers: Arc<SocketBuffers>,
     /// Set if data may have arrived since the last readiness event. The readiness flags then cannot rule out
     /// urgent (out-of-band) data.
     readiness_may_be_stale: AtomicBool,
@@ -58,7 +61,7 @@ impl AsyncTcpStream {
     pub fn from_std(socket: TcpStream) -> io::Result<Self> {
         Ok(Self {
             socket: readiness::register_connection(socket)?,
-            buffers: Box::new(SocketBuffers::new(&BUDGET)),
+            buffers: SocketBuffers::new(&GROWN_SOCKETS),
             readiness_may_be_stale: AtomicBool::new(false),
             resets_if_killed: AtomicBool::new(false),
         })

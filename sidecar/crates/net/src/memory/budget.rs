@@ -4,9 +4,12 @@
 //! can always make progress. Anything more is [reserved](Reservation) first, because a window that a peer has
 //! been offered cannot be taken back. As with the dynamic thresholds of a switch's shared packet buffer, a holder
 //! gets less the more the others have, so some memory is left for the next one.
+//!
+//! The reservation of an idle holder [lapses](Reservation::lapse), although its peer keeps the window. That
+//! overcommits memory, so each kind of holder has a way to restrict itself once memory is measured to be short.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -26,6 +29,8 @@ const PREFERRED_PERCENT: usize = 40;
 const DISTANT_PERCENT: usize = 75;
 /// The share of pipes and large copy buffers.
 const LARGE_READ_PERCENT: usize = 20;
+/// Lapsed reservations beyond this share make the budget overcommitted.
+const IDLE_PERCENT: usize = 50;
 /// Stands in for the limit of a process that has none.
 pub(super) const DEFAULT_LIMIT: usize = 1 << 30;
 /// The first waiter polls, so that returning memory never has to wake anyone.
@@ -38,13 +43,14 @@ pub static BUDGET: Budget = Budget::new(DEFAULT_LIMIT);
 pub struct Budget {
     capacity: AtomicUsize,
     reserved: AtomicUsize,
+    /// The bytes that holders may take, but are not charged for.
+    lapsed: AtomicUsize,
     /// The bytes in pipes and large copy buffers.
     large_reads: AtomicUsize,
     /// How far the measured usage is below the level at which nothing may grow.
     headroom: AtomicUsize,
     /// The number of open sockets and streams.
     open: AtomicUsize,
-    has_starved_transfer: AtomicBool,
     /// Keeps the callers of [`Self::reserve_whole`] in order.
     waiters: Mutex<()>,
 }
@@ -54,6 +60,7 @@ pub struct Budget {
 pub struct Reservation {
     budget: &'static Budget,
     bytes: usize,
+    lapsed_bytes: usize,
 }
 
 /// Counts sockets or streams as open until it is dropped.
@@ -68,10 +75,10 @@ impl Budget {
         Self {
             capacity: AtomicUsize::new(limit / 100 * CAPACITY_PERCENT),
             reserved: AtomicUsize::new(0),
+            lapsed: AtomicUsize::new(0),
             large_reads: AtomicUsize::new(0),
             headroom: AtomicUsize::new(usize::MAX),
             open: AtomicUsize::new(0),
-            has_starved_transfer: AtomicBool::new(false),
             waiters: Mutex::const_new(()),
         }
     }
@@ -91,7 +98,7 @@ impl Budget {
 
     /// Returns an empty reservation.
     pub fn reservation(&'static self) -> Reservation {
-        Reservation { budget: self, bytes: 0 }
+        Reservation { budget: self, bytes: 0, lapsed_bytes: 0 }
     }
 
     /// Waits for `bytes` that are of no use in part. The caller must apply a timeout. These may exceed the
@@ -152,15 +159,15 @@ impl Budget {
         self.free(self.capacity() / 4, 0) == 0
     }
 
+    /// Returns `true` if idle holders keep so much that they should get no more than they need.
+    pub fn is_overcommitted(&self) -> bool {
+        self.lapsed.load(Relaxed) > self.share(IDLE_PERCENT)
+    }
+
     /// Returns the most that one read may take from its source. The bytes stay in memory if the sink is slow.
     pub(crate) fn max_read_size(&self) -> usize {
         let unused = self.share(LARGE_READ_PERCENT).saturating_sub(self.large_reads.load(Relaxed));
         unused.min(self.free(self.capacity(), 0)) / 4
-    }
-
-    /// Returns `true` if the budget has limited a transfer's rate since the last call.
-    pub(crate) fn take_starvation_flag(&self) -> bool {
-        self.has_starved_transfer.swap(false, Relaxed)
     }
 
     fn share(&self, percent: usize) -> usize {
@@ -181,11 +188,7 @@ impl Reservation {
         let distant = ((free(DISTANT_PERCENT) as u128).pow(2) / self.budget.capacity() as u128) as usize;
         let max_needed = (initial + distant).max((initial + free(100) / 4).min(EARLY_SIZE));
         let max_preferred = initial + free(PREFERRED_PERCENT) / 4;
-        let size = demand.needed.min(max_needed).max(demand.preferred.min(max_preferred)).max(initial);
-        if demand.is_starved_by(size) {
-            self.budget.has_starved_transfer.store(true, Relaxed);
-        }
-        size
+        demand.needed.min(max_needed).max(demand.preferred.min(max_preferred)).max(initial)
     }
 
     pub(crate) fn budget(&self) -> &'static Budget {
@@ -198,7 +201,29 @@ impl Reservation {
 
     /// Records how much the holder can take now. Ask for the [allowance](Self::allowance) before growing.
     pub fn set(&mut self, bytes: usize) {
-        update_total(&self.budget.reserved, &mut self.bytes, bytes);
+        self.split(bytes, bytes);
+    }
+
+    /// Like [`Self::set`], for a holder that has not grown. If its reservation has lapsed, it is renewed only for the
+    /// bytes `in_use`, and as far as the capacity allows.
+    pub(crate) fn renew(&mut self, bytes: usize, in_use: usize) {
+        let unreserved = self.budget.capacity().saturating_sub(self.budget.reserved());
+        self.split(bytes, in_use.clamp(self.bytes, self.bytes + unreserved).min(bytes));
+    }
+
+    /// Stops charging for a holder that is idle and empty.
+    pub fn lapse(&mut self) {
+        self.split(self.size(), 0);
+    }
+
+    /// Returns how much the holder can take, including what has lapsed.
+    pub(crate) fn size(&self) -> usize {
+        self.bytes + self.lapsed_bytes
+    }
+
+    fn split(&mut self, size: usize, charged: usize) {
+        update_total(&self.budget.reserved, &mut self.bytes, charged);
+        update_total(&self.budget.lapsed, &mut self.lapsed_bytes, size - charged);
     }
 }
 
@@ -248,7 +273,6 @@ mod tests {
         let held: Vec<_> = (0..200).map(|_| reserve(&BUDGET, DISTANT)).collect();
         assert_eq!((held[2].bytes(), held[24].bytes()), (6 * MIB, EARLY_SIZE));
         assert!(BUDGET.reserved() <= BUDGET.capacity());
-        assert!(BUDGET.take_starvation_flag());
         drop(held);
         assert_eq!(BUDGET.reserved(), 0);
     }
@@ -259,7 +283,6 @@ mod tests {
         let _held: Vec<_> = (0..200).map(|_| reserve(&BUDGET, NEARBY)).collect();
         assert!(BUDGET.max_read_size() >= MIB / 2);
         assert!(reserve(&BUDGET, DISTANT).bytes() >= 4 * MIB);
-        assert!(!BUDGET.take_starvation_flag());
     }
 
     #[tokio::test(start_paused = true)]
@@ -271,6 +294,33 @@ mod tests {
         assert!(reserve_body().await.is_err());
         drop(first);
         assert!(reserve_body().await.is_ok());
+    }
+
+    #[test]
+    fn idle_holders_leave_a_new_transfer_the_size_of_the_first() {
+        static BUDGET: Budget = Budget::new(128 * MIB);
+        let first_size = reserve(&BUDGET, DISTANT).bytes();
+        for seed in 0..20 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut holders = vec![BUDGET.reservation()];
+            for _ in 0..5000 {
+                let index = random.usize(..holders.len());
+                let size = holders[index].size();
+                let demand = Demand { needed: random.usize(..8 * MIB), preferred: random.usize(..MIB) };
+                match random.u8(..8) {
+                    0..2 => holders.push(reserve(&BUDGET, demand)),
+                    2..4 => holders[index].renew(size, demand.needed),
+                    4 => holders[index] = BUDGET.reservation(),
+                    _ => holders[index].lapse(),
+                }
+                assert!(BUDGET.reserved() <= BUDGET.capacity(), "seed {seed}");
+            }
+            holders.iter_mut().for_each(Reservation::lapse);
+            assert_eq!(reserve(&BUDGET, DISTANT).bytes(), first_size, "seed {seed}");
+            assert!(BUDGET.is_overcommitted());
+            drop(holders);
+            assert_eq!((BUDGET.reserved(), BUDGET.lapsed.load(Relaxed)), (0, 0));
+        }
     }
 
     #[test]

@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::IDLE_PERIOD;
+
 /// A buffer holds this many round trips of data. A sender in slow start doubles its rate in each, and the
 /// measurement lags by one.
 const ROUND_TRIPS: usize = 4;
@@ -15,6 +17,13 @@ const MAX_PREFERRED_SIZE: usize = 1 << 20;
 const ABSORBED_BYTES: usize = 256 * 1024;
 /// The size until a transfer is past those bytes. Most messages fit.
 pub(crate) const EARLY_SIZE: usize = 512 * 1024;
+
+/// A peer that is closer than this loses next to no time to a small window.
+const NEARBY_ROUND_TRIP: Duration = Duration::from_micros(250);
+/// While the budget is overcommitted, a nearby peer's window grows by a byte for this many that it sends without a
+/// pause, up to the given size.
+const NEARBY_BYTES_PER_GROWTH: u64 = 16;
+const MAX_NEARBY_SIZE: u64 = 256 * 1024;
 
 /// The buffer sizes that a transfer can use, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +40,10 @@ pub(crate) struct DemandMeter {
     per_preferred_delay: RateMeter,
     /// The preferred size that a transfer can have before it has shown that it is long.
     early_preferred_size: usize,
+    sampled_at: Instant,
+    total: u64,
+    /// The total when the transfer was last idle.
+    total_at_pause: u64,
 }
 
 /// Measures bytes per period.
@@ -47,6 +60,10 @@ impl Demand {
         size < self.needed / 2
     }
 
+    pub(crate) fn size(self) -> usize {
+        self.needed.max(self.preferred)
+    }
+
     pub(crate) fn map(self, convert: impl Fn(usize) -> usize) -> Self {
         Self { needed: convert(self.needed), preferred: convert(self.preferred) }
     }
@@ -55,11 +72,55 @@ impl Demand {
 impl DemandMeter {
     pub(crate) fn new(now: Instant, early_preferred_size: usize) -> Self {
         let meter = || RateMeter { started_at: now, total_at_start: 0, previous: 0 };
-        Self { per_round_trip: meter(), per_preferred_delay: meter(), early_preferred_size }
+        Self {
+            per_round_trip: meter(),
+            per_preferred_delay: meter(),
+            early_preferred_size,
+            sampled_at: now,
+            total: 0,
+            total_at_pause: 0,
+        }
+    }
+
+    pub(crate) fn sampled_at(&self) -> Instant {
+        self.sampled_at
+    }
+
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
+        now >= self.sampled_at + IDLE_PERIOD
+    }
+
+    /// Like [`Self::sample`], for a window that the peer keeps when it is idle. `default_size` is what it would be
+    /// without the sidecar.
+    ///
+    /// A nearby peer, such as the application, can fill thousands of windows faster than memory can be measured. If
+    /// idle windows already overcommit it, a message therefore earns that peer much less than a long transfer.
+    pub(crate) fn sample_window(
+        &mut self,
+        now: Instant,
+        total: u64,
+        round_trip: Duration,
+        default_size: usize,
+        is_overcommitted: bool,
+    ) -> Demand {
+        let demand = self.sample(now, total, round_trip);
+        if !is_nearby(round_trip) {
+            let min_needed = if demand.needed < default_size / 8 { 0 } else { default_size };
+            Demand { needed: demand.needed.max(min_needed), ..demand }
+        } else if is_overcommitted {
+            let earned = ((total - self.total_at_pause) / NEARBY_BYTES_PER_GROWTH).min(MAX_NEARBY_SIZE);
+            demand.map(|size| size.min(earned as usize))
+        } else {
+            demand
+        }
     }
 
     /// Returns the demand of a transfer that has moved `total` bytes so far.
     pub(crate) fn sample(&mut self, now: Instant, total: u64, round_trip: Duration) -> Demand {
+        if self.is_idle(now) {
+            self.total_at_pause = self.total;
+        }
+        (self.sampled_at, self.total) = (now, total);
         let max_needed = (ROUND_TRIPS * (total as usize).saturating_sub(ABSORBED_BYTES)).max(EARLY_SIZE);
         let max_preferred = (total as usize / 4).clamp(self.early_preferred_size, MAX_PREFERRED_SIZE);
         let preferred = ROUND_TRIPS * self.per_preferred_delay.sample(now, total, PREFERRED_DELAY);
@@ -82,9 +143,34 @@ impl RateMeter {
     }
 }
 
+pub(crate) fn is_nearby(round_trip: Duration) -> bool {
+    round_trip < NEARBY_ROUND_TRIP
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nearby_messages_earn_no_large_window_while_overcommitted() {
+        const MESSAGE: u64 = 64 * 1024;
+        for (round_trip_micros, is_overcommitted, grows) in
+            [(30, true, false), (30, false, true), (900, true, true)]
+        {
+            let round_trip = Duration::from_micros(round_trip_micros);
+            let mut now = Instant::now();
+            let mut meter = DemandMeter::new(now, 0);
+            let mut largest = 0;
+            for message in 0..100 {
+                for total in [message * MESSAGE + 1, (message + 1) * MESSAGE] {
+                    largest =
+                        largest.max(meter.sample_window(now, total, round_trip, 0, is_overcommitted).size());
+                }
+                now += IDLE_PERIOD;
+            }
+            assert_eq!(largest as u64 > MESSAGE / 16, grows, "{round_trip:?} {largest}");
+        }
+    }
 
     #[test]
     fn demand_follows_rate_and_distance() {

@@ -29,7 +29,7 @@ pub use self::{
     stalls::StallGuard,
 };
 pub(crate) use self::{
-    demand::{DemandMeter, EARLY_SIZE},
+    demand::{DemandMeter, EARLY_SIZE, is_nearby},
     stalls::{AcceptPacer, must_shed_backlog},
 };
 use crate::limits::LogThrottle;

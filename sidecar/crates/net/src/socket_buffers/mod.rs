@@ -3,6 +3,7 @@
 //!
 //! A connection that moves only a few KiB costs no system call here.
 
+mod grown;
 mod receive;
 mod send;
 #[cfg(test)]
@@ -12,7 +13,7 @@ use std::{
     io,
     net::TcpStream,
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
@@ -21,22 +22,24 @@ use std::{
 use parking_lot::Mutex;
 use sidecar_base::housekeeping::record_activity;
 
-pub(crate) use self::receive::{limit_initial_receive_buffer, set_initial_receive_buffer};
-use self::{receive::ReceiveBuffer, send::SendBuffer};
-use crate::memory::{self, Budget, OpenCount};
+pub(crate) use self::{
+    grown::GROWN_SOCKETS,
+    receive::{limit_initial_receive_buffer, set_initial_receive_buffer},
+};
+use self::{grown::GrownSockets, receive::ReceiveBuffer, send::SendBuffer};
+use crate::memory::{self, MemoryLevel, OpenCount};
 
 /// A direction is first sized before the call that could take it past this many bytes.
 const UNSIZED_BYTES: u64 = 24 * 1024;
-
-/// The sockets that hold a reservation.
-static GROWN_SOCKETS: Mutex<Vec<Weak<Mutex<SizedSocket>>>> = Mutex::new(Vec::new());
+/// An idle receive buffer is sized again after this many bytes.
+const WAKE_BYTES: u64 = 4 * 1024;
 
 /// Sizes both buffers of one socket.
 pub(crate) struct SocketBuffers {
     received: Progress,
     sent: Progress,
-    sized: OnceLock<Arc<Mutex<SizedSocket>>>,
-    budget: &'static Budget,
+    sized: OnceLock<Box<Mutex<SizedSocket>>>,
+    grown: &'static GrownSockets,
     _open: OpenCount,
 }
 
@@ -55,22 +58,22 @@ struct SizedSocket {
 }
 
 impl SocketBuffers {
-    pub(crate) fn new(budget: &'static Budget) -> Self {
+    pub(crate) fn new(grown: &'static GrownSockets) -> Arc<Self> {
         let progress =
             || Progress { total: AtomicU64::new(0), next_resize_at: AtomicU64::new(UNSIZED_BYTES) };
-        Self {
+        Arc::new(Self {
             received: progress(),
             sent: progress(),
             sized: OnceLock::new(),
-            budget,
-            _open: budget.count_open(1),
-        }
+            grown,
+            _open: grown.budget.count_open(1),
+        })
     }
 
     /// Calls `read`, which takes up to `max_bytes` from the socket.
     #[inline]
     pub(crate) fn read(
-        &self,
+        self: &Arc<Self>,
         socket: &Arc<TcpStream>,
         max_bytes: usize,
         read: impl FnOnce() -> io::Result<usize>,
@@ -79,7 +82,7 @@ impl SocketBuffers {
             self.resize(socket, &self.received, |sized, now, total| {
                 let buffer = match &mut sized.receive {
                     Some(buffer) => buffer,
-                    none => none.insert(ReceiveBuffer::new(socket, self.budget, now)?),
+                    none => none.insert(ReceiveBuffer::new(socket, self.grown.budget, now)?),
                 };
                 buffer.resize(socket, now, total)
             });
@@ -92,7 +95,7 @@ impl SocketBuffers {
     /// Calls `write`, which gives up to `max_bytes` to the socket.
     #[inline]
     pub(crate) fn write(
-        &self,
+        self: &Arc<Self>,
         socket: &Arc<TcpStream>,
         max_bytes: usize,
         write: impl FnOnce() -> io::Result<usize>,
@@ -101,7 +104,7 @@ impl SocketBuffers {
             self.resize(socket, &self.sent, |sized, now, total| {
                 let buffer = match &mut sized.send {
                     Some(buffer) => buffer,
-                    none => none.insert(SendBuffer::new(socket, self.budget, now)?),
+                    none => none.insert(SendBuffer::new(socket, self.grown.budget, now)?),
                 };
                 buffer.resize(socket, now, total, sized.max_unsent)
             });
@@ -120,16 +123,18 @@ impl SocketBuffers {
     /// Calls `resize`, which returns after how many more bytes to call it again.
     #[cold]
     fn resize(
-        &self,
+        self: &Arc<Self>,
         socket: &Arc<TcpStream>,
         progress: &Progress,
         resize: impl FnOnce(&mut SizedSocket, Instant, u64) -> io::Result<usize>,
     ) {
-        memory::refresh_level();
-        let shared = self.sized(socket);
-        let mut sized = shared.lock();
+        let now = Instant::now();
+        if memory::refresh_level() > MemoryLevel::Normal {
+            self.grown.relieve_shortage(now);
+        }
+        let mut sized = self.sized(socket).lock();
         let total = progress.total.load(Relaxed);
-        let next = match resize(&mut sized, Instant::now(), total) {
+        let next = match resize(&mut sized, now, total) {
             Ok(interval) => (total + interval as u64).max(UNSIZED_BYTES + 1),
             // Some sandboxes lack these options.
             Err(error) => {
@@ -141,15 +146,30 @@ impl SocketBuffers {
         if sized.has_reservation() {
             record_activity();
             if !std::mem::replace(&mut sized.is_listed, true) {
-                GROWN_SOCKETS.lock().push(Arc::downgrade(shared));
+                self.grown.insert(self);
             }
         }
     }
 
-    fn sized(&self, socket: &Arc<TcpStream>) -> &Arc<Mutex<SizedSocket>> {
+    /// Calls `change`, which returns `true` if the receive buffer must be sized again as soon as it is in use.
+    fn change_idle_receive_buffer(
+        &self,
+        sized: &mut SizedSocket,
+        change: impl FnOnce(&mut ReceiveBuffer, &TcpStream) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        if let Some(receive) = &mut sized.receive
+            && change(receive, &sized.socket)?
+        {
+            let total = self.received.total.load(Relaxed);
+            self.received.next_resize_at.fetch_min((total + WAKE_BYTES).max(UNSIZED_BYTES + 1), Relaxed);
+        }
+        Ok(())
+    }
+
+    fn sized(&self, socket: &Arc<TcpStream>) -> &Mutex<SizedSocket> {
         self.sized.get_or_init(|| {
             let socket = Arc::clone(socket);
-            Arc::new(Mutex::new(SizedSocket {
+            Box::new(Mutex::new(SizedSocket {
                 socket,
                 receive: None,
                 send: None,
@@ -180,27 +200,7 @@ impl SizedSocket {
             || self.send.as_ref().is_some_and(SendBuffer::has_reservation)
     }
 
-    fn reclaim_if_idle(&mut self, now: Instant, is_starved: bool) -> io::Result<()> {
-        if let Some(send) = &mut self.send {
-            send.reclaim_if_idle(&self.socket, now)?;
-        }
-        match &mut self.receive {
-            Some(receive) if is_starved => receive.reclaim_if_idle(&self.socket, now),
-            _ => Ok(()),
-        }
+    fn has_grown(&self) -> bool {
+        self.has_reservation() || self.receive.as_ref().is_some_and(ReceiveBuffer::has_grown)
     }
-}
-
-/// Returns the buffers of idle sockets to the budget. Receive buffers are reclaimed only if a transfer
-/// `is_starved`, because that can cost their peers a retransmission.
-pub(crate) fn reclaim_idle(is_starved: bool) {
-    let now = Instant::now();
-    let mut sockets = std::mem::take(&mut *GROWN_SOCKETS.lock());
-    sockets.retain(|socket| {
-        let Some(socket) = socket.upgrade() else { return false };
-        let mut sized = socket.lock();
-        sized.is_listed = sized.reclaim_if_idle(now, is_starved).is_ok() && sized.has_reservation();
-        sized.is_listed
-    });
-    GROWN_SOCKETS.lock().append(&mut sockets);
 }

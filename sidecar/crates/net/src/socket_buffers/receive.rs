@@ -17,7 +17,7 @@ use rustix::{
 };
 
 use crate::{
-    memory::{self, Budget, DemandMeter, IDLE_PERIOD, MAX_INITIAL_SIZE, Reservation},
+    memory::{self, Budget, DemandMeter, MAX_INITIAL_SIZE, Reservation, is_nearby},
     options::{self, SocketBuffer},
 };
 
@@ -41,8 +41,16 @@ pub(super) struct ReceiveBuffer {
     shrink: Option<PendingShrink>,
     round_trip: Duration,
     meter: DemandMeter,
-    sampled_at: Instant,
     reservation: Reservation,
+}
+
+/// The greater one has the better claim to its size. A distant peer restarts with a small congestion window, but a
+/// nearby one would overflow a smaller buffer at once.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LargeIdleBuffer {
+    is_nearby: bool,
+    used_at: Instant,
+    pub(super) size: usize,
 }
 
 /// The peer is offered less first, and the buffer follows. The kernel would otherwise drop data that is in flight.
@@ -88,7 +96,6 @@ impl ReceiveBuffer {
             shrink: None,
             round_trip,
             meter: DemandMeter::new(now, 0),
-            sampled_at: now,
             reservation: budget.reservation(),
         })
     }
@@ -97,15 +104,21 @@ impl ReceiveBuffer {
         self.reservation.bytes() > 0
     }
 
+    pub(super) fn has_grown(&self) -> bool {
+        self.reservation.size() > 0
+    }
+
     /// Adapts the buffer after `total` bytes were read. Returns after how many more bytes to call this again.
     pub(super) fn resize(&mut self, socket: &TcpStream, now: Instant, total: u64) -> io::Result<usize> {
-        self.sampled_at = now;
-        let demand = self.meter.sample(now, total, self.round_trip);
+        let is_overcommitted = self.reservation.budget().is_overcommitted();
+        let default_window = MAX_INITIAL_SIZE / OVERHEAD_FACTOR;
+        let demand = self.meter.sample_window(now, total, self.round_trip, default_window, is_overcommitted);
         let demand = demand.map(|window| (window * OVERHEAD_FACTOR).min(*KERNEL_MAX_SIZE));
         let window = self.reservation.allowance(demand, self.initial_size) / OVERHEAD_FACTOR;
         let shrunk_window = window.max(MIN_SHRUNK_WINDOW);
         if window > self.window && (window >= self.window / 2 * 3 || is_kernel_max(window)) {
             self.set_window(socket, window)?;
+            self.reservation.set(self.size.saturating_sub(self.initial_size));
         } else if let Some(shrink) = self.shrink {
             if self.can_shrink(socket, shrink, total)? {
                 self.set_window(socket, shrink.window)?;
@@ -115,22 +128,47 @@ impl ReceiveBuffer {
             self.shrink =
                 Some(PendingShrink { window: shrunk_window, old_window_end: total + self.size as u64 });
         }
-        self.update_reservation(socket)?;
+        self.update_reservation(socket, demand.size())?;
         Ok((self.window / 4).min(MIN_SHRUNK_WINDOW))
     }
 
-    /// Shrinks an empty buffer that is not in use. If the peer later sends more than fits, it has to retransmit.
-    pub(super) fn reclaim_if_idle(&mut self, socket: &TcpStream, now: Instant) -> io::Result<()> {
-        if self.size > MAX_INITIAL_SIZE
-            && now >= self.sampled_at + IDLE_PERIOD
-            && ioctl_fionread(socket)? == 0
-        {
-            set_size(socket, MAX_INITIAL_SIZE)?;
-            (self.size, self.window, self.shrink) =
-                (MAX_INITIAL_SIZE, MAX_INITIAL_SIZE / OVERHEAD_FACTOR, None);
-            self.update_reservation(socket)?;
+    /// Lets the reservation of an idle, empty buffer lapse. Returns `true` if it has just done so.
+    pub(super) fn lapse_if_idle(&mut self, socket: &TcpStream, now: Instant) -> io::Result<bool> {
+        if !self.has_reservation() || !self.meter.is_idle(now) {
+            return Ok(false);
         }
-        Ok(())
+        let is_empty = ioctl_fionread(socket)? == 0;
+        if is_empty {
+            self.reservation.lapse();
+        } else {
+            self.reservation.renew(self.reservation.size(), usize::MAX);
+        }
+        Ok(is_empty)
+    }
+
+    /// Describes the buffer if it is idle and larger than the kernel's default.
+    pub(super) fn as_large_idle(&self, now: Instant) -> Option<LargeIdleBuffer> {
+        (self.size > MAX_INITIAL_SIZE && !self.has_reservation() && self.meter.is_idle(now)).then(|| {
+            LargeIdleBuffer {
+                is_nearby: is_nearby(self.round_trip),
+                used_at: self.meter.sampled_at(),
+                size: self.size,
+            }
+        })
+    }
+
+    /// Gives up the part of the buffer that is not reserved, down to `min_size`. If the peer later sends more than fits,
+    /// it has to retransmit. Returns `true` if the buffer has shrunk.
+    pub(super) fn shrink_to_reservation(&mut self, socket: &TcpStream, min_size: usize) -> io::Result<bool> {
+        let size = (self.initial_size + self.reservation.bytes()).max(min_size);
+        let should_shrink = self.size > size;
+        if should_shrink {
+            set_size(socket, size)?;
+            let size = socket_recv_buffer_size(socket)?.min(size);
+            (self.size, self.window, self.shrink) = (size, size / OVERHEAD_FACTOR, None);
+            self.update_reservation(socket, 0)?;
+        }
+        Ok(should_shrink)
     }
 
     /// Returns `true` if the data in flight fits the smaller buffer, or if a backlog has stopped the peer.
@@ -161,11 +199,12 @@ impl ReceiveBuffer {
         options::set_window_clamp(socket, self.size)
     }
 
-    fn update_reservation(&mut self, socket: &TcpStream) -> io::Result<()> {
+    fn update_reservation(&mut self, socket: &TcpStream, in_use: usize) -> io::Result<()> {
         // A buffer that has shrunk keeps its backlog until that is read.
-        let has_shrunk = self.initial_size + self.reservation.bytes() > self.size;
+        let has_shrunk = self.initial_size + self.reservation.size() > self.size;
         let unread = if has_shrunk { ioctl_fionread(socket)? as usize } else { 0 };
-        self.reservation.set(self.size.max(unread).saturating_sub(self.initial_size));
+        let growth = |size: usize| size.max(unread).saturating_sub(self.initial_size);
+        self.reservation.renew(growth(self.size), growth(in_use));
         Ok(())
     }
 }

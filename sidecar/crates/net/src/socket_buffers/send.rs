@@ -12,7 +12,7 @@ use std::{
 use socket2::SockRef;
 
 use crate::{
-    memory::{Budget, Demand, DemandMeter, IDLE_PERIOD, MAX_INITIAL_SIZE, Reservation},
+    memory::{Budget, Demand, DemandMeter, MAX_INITIAL_SIZE, Reservation},
     options::{self, SocketBuffer},
 };
 
@@ -23,7 +23,6 @@ pub(super) struct SendBuffer {
     locked_size: Option<usize>,
     round_trip: Duration,
     meter: DemandMeter,
-    sampled_at: Instant,
     reservation: Reservation,
 }
 
@@ -36,7 +35,6 @@ impl SendBuffer {
             locked_size: None,
             round_trip: options::tcp_times(socket)?.min_round_trip,
             meter: DemandMeter::new(now, 0),
-            sampled_at: now,
             reservation: budget.reservation(),
         })
     }
@@ -53,7 +51,6 @@ impl SendBuffer {
         total: u64,
         max_unsent: usize,
     ) -> io::Result<usize> {
-        self.sampled_at = now;
         let Demand { needed, preferred } = self.meter.sample(now, total, self.round_trip);
         // Unlike a receiver, a sender knows its rate without a round trip's delay.
         let demand = Demand { needed: needed / 2, preferred: preferred.min(max_unsent) };
@@ -68,7 +65,7 @@ impl SendBuffer {
 
     /// Reduces the reservation of a socket that is not in use to the bytes that it still holds.
     pub(super) fn reclaim_if_idle(&mut self, socket: &TcpStream, now: Instant) -> io::Result<()> {
-        if self.has_reservation() && now >= self.sampled_at + IDLE_PERIOD {
+        if self.has_reservation() && self.meter.is_idle(now) {
             self.set_unsent_limit(socket, self.unsent_limit.min(self.initial_unsent_limit))?;
             self.reservation.set(options::unacked_bytes(socket)?.min(self.reservation.bytes()));
         }

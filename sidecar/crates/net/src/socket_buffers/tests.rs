@@ -9,7 +9,7 @@ use rustix::{io::ioctl_fionread, net::sockopt::socket_recv_buffer_size};
 
 use super::*;
 use crate::{
-    memory::{IDLE_PERIOD, MAX_INITIAL_SIZE},
+    memory::{Budget, IDLE_PERIOD, MAX_INITIAL_SIZE},
     options,
 };
 
@@ -18,16 +18,16 @@ const MIB: usize = 1 << 20;
 /// A sized socket, and its peer with the kernel's defaults.
 struct Pair {
     socket: Arc<TcpStream>,
-    buffers: SocketBuffers,
+    buffers: Arc<SocketBuffers>,
     peer: TcpStream,
 }
 
 impl Pair {
-    fn new(budget: &'static Budget, initial_size: usize) -> Self {
+    fn new(grown: &'static GrownSockets, initial_size: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         set_initial_receive_buffer(&listener, initial_size);
         let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        Self { socket: Arc::new(listener.accept().unwrap().0), buffers: SocketBuffers::new(budget), peer }
+        Self { socket: Arc::new(listener.accept().unwrap().0), buffers: SocketBuffers::new(grown), peer }
     }
 
     fn receive_quickly(&self, mut remaining: usize) {
@@ -48,20 +48,24 @@ impl Pair {
         ioctl_fionread(&self.socket).unwrap() as usize
     }
 
-    fn reclaim(&self, is_starved: bool) {
-        let later = Instant::now() + IDLE_PERIOD;
-        self.buffers.sized(&self.socket).lock().reclaim_if_idle(later, is_starved).unwrap();
+    fn size(&self) -> usize {
+        socket_recv_buffer_size(&self.socket).unwrap()
     }
+}
+
+fn sweep_later(grown: &GrownSockets, level: MemoryLevel) {
+    grown.sweep(Instant::now() + IDLE_PERIOD, level);
 }
 
 #[test]
 fn reader_that_was_fast_holds_only_its_reservation() {
     static BUDGET: Budget = Budget::new(16 * MIB);
+    static GROWN: GrownSockets = GrownSockets::new(&BUDGET);
     for initial_size in [16 * 1024, MAX_INITIAL_SIZE] {
-        let pair = Pair::new(&BUDGET, initial_size);
+        let pair = Pair::new(&GROWN, initial_size);
         pair.receive_quickly(64 * MIB);
         let held = pair.fill();
-        pair.reclaim(true);
+        sweep_later(&GROWN, MemoryLevel::High);
         assert!(held > MAX_INITIAL_SIZE, "the buffer should have grown: {held}");
         assert!(
             held <= BUDGET.reserved() + 2 * MAX_INITIAL_SIZE && held < BUDGET.capacity(),
@@ -73,25 +77,42 @@ fn reader_that_was_fast_holds_only_its_reservation() {
 }
 
 #[test]
-fn idle_receive_buffer_is_reclaimed_for_starved_transfer_and_grows_again() {
-    static BUDGET: Budget = Budget::new(128 * MIB);
-    let pair = Pair::new(&BUDGET, MAX_INITIAL_SIZE);
+fn idle_receive_buffer_is_free_and_shrinks_only_while_memory_is_short() {
+    static BUDGET: Budget = Budget::new(1024 * MIB);
+    static GROWN: GrownSockets = GrownSockets::new(&BUDGET);
+    let pair = Pair::new(&GROWN, MAX_INITIAL_SIZE);
     for _ in 0..2 {
         pair.receive_quickly(32 * MIB);
-        pair.reclaim(false);
-        assert!(BUDGET.reserved() > 0);
-        pair.reclaim(true);
-        assert_eq!(
-            (BUDGET.reserved(), socket_recv_buffer_size(&pair.socket).unwrap()),
-            (0, MAX_INITIAL_SIZE)
-        );
+        let size = pair.size();
+        assert!(BUDGET.reserved() > 0 && size > MAX_INITIAL_SIZE);
+        sweep_later(&GROWN, MemoryLevel::Normal);
+        assert_eq!((BUDGET.reserved(), pair.size()), (0, size));
+        sweep_later(&GROWN, MemoryLevel::High);
+        assert_eq!((BUDGET.reserved(), pair.size()), (0, MAX_INITIAL_SIZE));
     }
+}
+
+#[test]
+fn large_idle_buffers_stay_within_capacity() {
+    static BUDGET: Budget = Budget::new(16 * MIB);
+    static GROWN: GrownSockets = GrownSockets::new(&BUDGET);
+    let use_once = |_| {
+        let pair = Pair::new(&GROWN, MAX_INITIAL_SIZE);
+        pair.receive_quickly(8 * MIB);
+        sweep_later(&GROWN, MemoryLevel::Normal);
+        pair
+    };
+    let pairs: Vec<_> = (0..40).map(use_once).collect();
+    let large: Vec<_> = pairs.iter().map(Pair::size).filter(|size| *size > MAX_INITIAL_SIZE).collect();
+    assert!(!large.is_empty() && large.iter().sum::<usize>() <= BUDGET.capacity(), "{large:?}");
+    assert_eq!(BUDGET.reserved(), 0);
 }
 
 #[test]
 fn paused_peer_leaves_little_unsent() {
     static BUDGET: Budget = Budget::new(128 * MIB);
-    let Pair { socket, buffers, peer: _peer } = Pair::new(&BUDGET, MAX_INITIAL_SIZE);
+    static GROWN: GrownSockets = GrownSockets::new(&BUDGET);
+    let Pair { socket, buffers, peer: _peer } = Pair::new(&GROWN, MAX_INITIAL_SIZE);
     socket.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
     while buffers.write(&socket, MIB, || (&*socket).write(&vec![0; MIB])).is_ok() {}
     let unsent = options::unacked_bytes(&socket).unwrap();
