@@ -405,6 +405,14 @@ impl Connection {
         self.created_at + Duration::from_micros(self.next_deadline)
     }
 
+    /// Brings the [deadline](Self::deadline) forward to `time`, for a timer of the caller. Any tick may undo this.
+    pub fn request_tick(&mut self, time: Instant) {
+        let deadline = time.saturating_duration_since(self.created_at).as_micros() as Micros;
+        // The task that waits for the old deadline has to wake.
+        self.has_pending_events |= deadline < self.next_deadline;
+        self.next_deadline = self.next_deadline.min(deadline);
+    }
+
     fn run_timers(&mut self) -> Result<(), Error> {
         self.reclaim_unused_send_capacity();
         let mut deadline = self.run_keepalive()?;

@@ -30,7 +30,7 @@ pub use self::{
 };
 pub(crate) use self::{
     demand::{DemandMeter, EARLY_SIZE, is_nearby},
-    stalls::{AcceptPacer, must_shed_backlog},
+    stalls::{AcceptPacer, must_shed_backlog, must_shed_overdraft},
 };
 use crate::limits::LogThrottle;
 

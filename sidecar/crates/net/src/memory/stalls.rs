@@ -110,6 +110,12 @@ pub(crate) fn must_shed_backlog(bytes: usize) -> bool {
     bytes >= MIN_BACKLOG_BYTES && CONTROLLER.are_many_stalled() && sheds_at(ANY_STALL_PERCENT)
 }
 
+/// Returns `true`, and counts a rejection, if there is no memory for a backlog that the budget has not covered. Even a
+/// few of those can be large.
+pub(crate) fn must_shed_overdraft() -> bool {
+    sheds_at(FIRST_STALL_PERCENT)
+}
+
 fn sheds_at(percent: u8) -> bool {
     let is_shed = refresh_level() == MemoryLevel::Critical && CONTROLLER.percent_used() >= percent;
     if is_shed {

@@ -15,7 +15,7 @@ use sidecar_net::{
     SendQueueProbe,
     data_queue::DataQueue,
     memory::BUDGET,
-    stream_window::{InitialWindow, StreamWindow},
+    stream_window::{ConnectionWindows, StreamWindow},
 };
 use tokio::{io::ReadBuf, time::Instant};
 
@@ -47,7 +47,7 @@ thread_local! {
 pub(crate) struct Http2Session {
     pub(crate) connection: Connection,
     slots: Vec<StreamRecvState>,
-    initial_window: InitialWindow,
+    windows: ConnectionWindows,
     send_queue: SendQueueProbe,
     /// The buffer that the next head is decoded into.
     head: DecodedHead,
@@ -84,6 +84,8 @@ struct StreamRecvState {
     window: StreamWindow,
     trailers: Option<io::Result<Trailers>>,
     end_stream: bool,
+    /// Whether data was discarded because memory was short.
+    is_shed: bool,
     reset: Option<(Reason, ResetCause)>,
     waker: Option<Waker>,
 }
@@ -97,9 +99,9 @@ impl Http2Session {
     ) -> Self {
         let head = DecodedHead::default();
         Self {
+            windows: ConnectionWindows::new(&connection),
             connection,
             slots: Vec::new(),
-            initial_window: InitialWindow::default(),
             send_queue: transport
                 .socket()
                 .map(|stream| stream.socket().send_queue_probe())
@@ -116,7 +118,6 @@ impl Http2Session {
 
     /// Updates the connection's clock and buffer sizes. Called each time its task is polled.
     pub(crate) fn begin_poll(&mut self, now: Instant) -> Result<(), http2::Error> {
-        self.initial_window.update(&mut self.connection);
         // The output buffer keeps its size while a slow peer stalls, which adds up over many connections.
         let has_room = BUDGET.reserved() < BUDGET.capacity() / 2;
         let frames = if has_room {
@@ -125,7 +126,12 @@ impl Http2Session {
             self.connection.active_stream_count().clamp(1, MAX_QUEUED_FRAMES)
         };
         self.connection.set_max_queued_data(frames * FULL_FRAME_BYTES);
-        self.connection.tick(now.into_std())
+        self.connection.tick(now.into_std())?;
+        let slots = &mut self.slots;
+        self.windows.update(&mut self.connection, || {
+            slots.iter_mut().map(|state| (&mut state.window, !state.data.is_empty()))
+        });
+        Ok(())
     }
 
     /// Processes `input` until it is exhausted or a new request arrives. Returns the stream of that request.
@@ -162,7 +168,7 @@ impl Http2Session {
         };
         let is_request = matches!(event, Event::Head { .. }) && self.head.status() == 0;
         if is_request {
-            self.init_stream(stream);
+            self.init_stream(stream, matches!(event, Event::Head { end: false, .. }));
         }
         let state = &mut self.slots[stream.slot()];
         match event {
@@ -176,6 +182,12 @@ impl Http2Session {
                     self.limit_violations.report(ProtectiveLimit::InterimResponses, &self.peer);
                 }
                 state.end_stream = end;
+            }
+            Event::Data { .. } | Event::Trailers { .. } if state.is_shed => {}
+            // A stalled transfer is not polled while its window fills, so it cannot check this itself.
+            Event::Data { .. } if !state.data.is_empty() && state.window.must_shed_backlog() => {
+                state.data.clear();
+                state.is_shed = true;
             }
             Event::Data { data, end, .. } => {
                 state.data.push(data);
@@ -203,14 +215,17 @@ impl Http2Session {
     }
 
     /// Initializes the receive state for a new stream.
-    pub(super) fn init_stream(&mut self, stream: StreamId) {
+    pub(super) fn init_stream(&mut self, stream: StreamId, expects_data: bool) {
         if self.slots.len() <= stream.slot() {
             self.slots.resize_with(stream.slot() + 1, StreamRecvState::default);
         }
         let state = &mut self.slots[stream.slot()];
         state.stream = Some(stream);
         state.heads.clear();
-        (state.trailers, state.end_stream, state.reset) = (None, false, None);
+        (state.trailers, state.end_stream, state.is_shed, state.reset) = (None, false, false, None);
+        if expects_data {
+            self.windows.expect_data(&mut state.window, &mut self.connection, stream);
+        }
     }
 
     /// Returns `true` if a head is queued for `slot`.
@@ -235,7 +250,7 @@ impl Http2Session {
         let state = &mut self.slots[stream.slot()];
         if !state.data.is_empty() {
             let count = state.data.read(buffer);
-            if state.window.release(&mut self.connection, stream, count) {
+            if self.windows.release(&mut state.window, &mut self.connection, stream, count) {
                 self.limit_violations.report(ProtectiveLimit::SlowReaders, &self.peer);
             }
             self.wake_writer();
@@ -333,7 +348,14 @@ impl Http2Session {
     }
 
     fn stream_error(&self, stream: StreamId) -> Option<io::Error> {
-        if let Some((reason, cause)) = self.slots[stream.slot()].reset {
+        let state = &self.slots[stream.slot()];
+        if state.is_shed {
+            return Some(io::Error::new(
+                io::ErrorKind::OutOfMemory,
+                "the reader is slow, and memory is short",
+            ));
+        }
+        if let Some((reason, cause)) = state.reset {
             // A refusal after GOAWAY says no more than the GOAWAY itself.
             let is_routine = cause == ResetCause::Unprocessed && self.connection.is_draining();
             return Some(reset_to_io_error(if is_routine { Reason::NO_ERROR } else { reason }, cause));
@@ -358,7 +380,7 @@ impl Http2Session {
         let state = &mut self.slots[stream.slot()];
         state.stream = None;
         state.data.clear();
-        state.window = StreamWindow::default();
+        self.windows.close(&mut state.window);
         self.wake_writer();
     }
 

@@ -92,7 +92,7 @@ impl UpstreamStream {
             });
             return;
         };
-        session.init_stream(stream);
+        session.init_stream(stream, true);
         session.wake_writer();
         (self.stream, self.body) = (Some(stream), Http2BodyWriter::new(request.framing));
     }

@@ -27,7 +27,6 @@ use crate::{
     buffer::{Buffer, LARGE_BUFFER_SIZE, SMALL_BUFFER_SIZE},
     mesh::TunnelHeader,
     options,
-    stream_window::InitialWindow,
     tls::explain_session_error,
 };
 
@@ -48,7 +47,6 @@ struct SessionIo {
     /// Small until a read has filled it, so that light traffic never needs a large buffer.
     read_size: usize,
     send_queue: SendQueue,
-    initial_window: InitialWindow,
     monitor: LivenessMonitor,
 }
 
@@ -77,7 +75,6 @@ impl TunnelDriver {
             timer,
             read_size: SMALL_BUFFER_SIZE,
             send_queue: SendQueue::new(&socket),
-            initial_window: InitialWindow::default(),
             monitor: LivenessMonitor::new(Instant::now()),
         };
         // The first frames may have arrived with the handshake.
@@ -137,7 +134,7 @@ impl SessionIo {
         if now >= self.monitor.next_check && self.monitor.check(now, sample(socket)?) {
             session.wake_readers();
         }
-        self.initial_window.update(&mut session.http2);
+        session.update_windows();
         session.is_write_blocked = self.poll_send(context, socket, session, now)?.is_pending();
         let batch_size = self.send_queue.next_batch_size(context, socket, session.is_write_blocked, now);
         session.http2.set_max_queued_data(batch_size);

@@ -13,7 +13,7 @@ use crate::{
     data_queue::DataQueue,
     memory::{MAX_INITIAL_SIZE, must_shed_backlog},
     mesh::TunnelHeader,
-    stream_window::StreamWindow,
+    stream_window::{ConnectionWindows, StreamWindow},
 };
 
 /// Beyond this, the client opens another tunnel.
@@ -26,6 +26,7 @@ pub(super) struct Session {
     is_server: bool,
     /// Indexed by [`StreamId::slot`].
     streams: Vec<StreamState>,
+    windows: ConnectionWindows,
     /// Set while the driver sleeps.
     pub(super) driver: Option<Waker>,
     /// Why the tunnel has ended.
@@ -60,8 +61,10 @@ impl Session {
             ..Settings::with_max_streams(MAX_STREAMS)
         };
         let new_connection = if is_server { Connection::server } else { Connection::eager_client };
+        let http2 = new_connection(settings, Instant::now());
         Self {
-            http2: new_connection(settings, Instant::now()),
+            windows: ConnectionWindows::new(&http2),
+            http2,
             is_server,
             streams: Vec::new(),
             driver: None,
@@ -81,10 +84,22 @@ impl Session {
     /// Moves a stream's received data into `buffer`, and lets the peer send more.
     pub(super) fn read(&mut self, id: StreamId, buffer: &mut ReadBuf<'_>) {
         let state = &mut self.streams[id.slot()];
-        state.window.release(&mut self.http2, id, state.received.read(buffer));
-        if !self.http2.output().is_empty() {
+        self.windows.release(&mut state.window, &mut self.http2, id, state.received.read(buffer));
+        if !self.http2.output().is_empty() || self.http2.has_pending_events() {
             self.wake_driver();
         }
+    }
+
+    /// Prepares the window of a stream whose peer may be about to send. The caller must wake the driver.
+    pub(super) fn expect_data(&mut self, id: StreamId) {
+        self.windows.expect_data(&mut self.streams[id.slot()].window, &mut self.http2, id);
+    }
+
+    pub(super) fn update_windows(&mut self) {
+        let streams = &mut self.streams;
+        self.windows.update(&mut self.http2, || {
+            streams.iter_mut().map(|state| (&mut state.window, !state.received.is_empty()))
+        });
     }
 
     pub(super) fn record_traffic(&mut self) {
@@ -106,6 +121,7 @@ impl Session {
             match event {
                 Event::Head { stream, end } if self.is_server => {
                     self.stream(stream).has_ended = end;
+                    self.expect_data(stream);
                     opened.push((stream, TunnelHeader::from_request(head)?));
                 }
                 Event::Head { stream, end } => {
@@ -131,7 +147,8 @@ impl Session {
     }
 
     pub(super) fn release(&mut self, id: StreamId, reason: Reason) {
-        *self.stream(id) = StreamState::default();
+        let mut state = std::mem::take(self.stream(id));
+        self.windows.close(&mut state.window);
         self.http2.release_stream(id, reason);
         if !self.http2.output().is_empty() || self.http2.has_pending_events() || self.is_finished() {
             self.wake_driver();
@@ -158,9 +175,9 @@ impl Session {
         }
     }
 
-    pub(super) fn reclaim_idle_windows(&mut self, now: Instant) {
+    pub(super) fn reclaim_idle_windows(&mut self) {
         for stream in &mut self.streams {
-            stream.window.reclaim_if_idle(&mut self.http2, now);
+            stream.window.reclaim_if_idle(&mut self.http2);
         }
         if !self.http2.output().is_empty() {
             self.wake_driver();
@@ -197,12 +214,16 @@ impl StreamState {
             return;
         }
         // A stalled transfer is not polled while its window fills, so it cannot check this itself.
-        if self.reader.is_none() && must_shed_backlog(data.len()) {
+        if self.reader.is_none() && (must_shed_backlog(data.len()) || self.must_shed_overdraft()) {
             return self.abort();
         }
         self.received.push(data);
         self.has_ended |= is_last;
         wake(&mut self.reader);
+    }
+
+    fn must_shed_overdraft(&self) -> bool {
+        !self.received.is_empty() && self.window.must_shed_backlog()
     }
 
     pub(super) fn has_failed(&self) -> bool {

@@ -74,8 +74,8 @@ impl TunnelSet {
             if quiet_time >= QUIET_PERIOD {
                 session.release_idle_memory();
             }
-            if BUDGET.is_contended() {
-                session.reclaim_idle_windows(Instant::now().into_std());
+            if BUDGET.is_contended() || BUDGET.is_overcommitted() {
+                session.reclaim_idle_windows();
             }
             let is_idle = quiet_time >= IDLE_TIMEOUT && session.http2.active_stream_count() == 0;
             let is_expendable = quiet_time >= QUIET_PERIOD && memory_level >= MemoryLevel::High;

@@ -70,6 +70,7 @@ impl TunnelStream {
         let id = session.can_open_stream().then(|| header.send_request(&mut session.http2, ip));
         let id = id.flatten().ok_or_else(|| session.reset_error())?;
         *session.stream(id) = StreamState::default();
+        session.expect_data(id);
         session.wake_driver();
         Ok(Self::new(tunnel, id, header))
     }
@@ -124,6 +125,7 @@ impl TunnelStream {
             Some(_) => return Poll::Ready(Err(session.reset_error())),
         }
         self.record_activity();
+        session.expect_data(self.id);
         session.wake_driver();
         let mut written = 0;
         for slice in slices {
