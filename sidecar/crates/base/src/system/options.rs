@@ -24,6 +24,8 @@ const TCPI_LAST_ACK_RECV: usize = 14;
 const TCPI_RTT: usize = 17;
 const TCPI_NOTSENT_BYTES: usize = 36;
 const TCPI_MIN_RTT: usize = 37;
+/// The position in the value of `SO_MEMINFO`.
+const SK_MEMINFO_DROPS: usize = 8;
 
 /// The values are the bits of `SO_BUF_LOCK`.
 #[derive(Debug, Clone, Copy)]
@@ -107,6 +109,11 @@ pub fn tcp_times(socket: impl AsFd) -> io::Result<TcpTimes> {
         since_data_received: Duration::from_millis(info[TCPI_LAST_DATA_RECV].into()),
         since_ack_received: Duration::from_millis(info[TCPI_LAST_ACK_RECV].into()),
     })
+}
+
+/// Returns the number of received packets that the socket has dropped, usually because its buffer was full.
+pub fn dropped_packets(socket: impl AsFd) -> io::Result<u32> {
+    Ok(get_option::<{ SK_MEMINFO_DROPS + 1 }>(socket, libc::SOL_SOCKET, libc::SO_MEMINFO)?[SK_MEMINFO_DROPS])
 }
 
 /// Returns the number of written bytes that the peer has not acknowledged.

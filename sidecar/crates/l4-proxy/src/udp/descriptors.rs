@@ -19,7 +19,7 @@ crds::metrics! {
     pub(super) DROPPED_DATAGRAMS: Counter = "sidecar_udp_dropped", &["listener", "cause"],
         "Dropped datagrams, by cause",
         "When clients get no responses: `NoBackend` and `Unreachable` point to the backends, \
-         `SendBuffer` to the network, and `NoRoom` and `NoSocket` to limits of this process";
+         `SendBuffer` to the network, and `NoRoom`, `NoSocket` and `ReceiveBuffer` to limits of this process";
 
     pub(super) BACKEND_SESSIONS_OPENED: Counter = "sidecar_udp_backend_opened", BACKEND_LABELS,
         "Sessions opened to the backend, including those that moved from another backend",

@@ -39,6 +39,8 @@ pub(super) enum DropCause {
     Unreachable,
     /// The send buffer is full, because the network cannot keep up.
     SendBufferFull,
+    /// The receive buffer of a session's socket was full.
+    ReceiveBufferFull,
     /// The datagram exceeds the maximum size for the outgoing path.
     TooLong,
     /// The datagram was truncated on receipt.
@@ -48,13 +50,14 @@ pub(super) enum DropCause {
 }
 
 impl DropCause {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::NoBackend,
         Self::SessionLimitReached,
         Self::NoSocket,
         Self::Draining,
         Self::Unreachable,
         Self::SendBufferFull,
+        Self::ReceiveBufferFull,
         Self::TooLong,
         Self::Truncated,
         Self::UnexpectedSender,
@@ -68,6 +71,7 @@ impl DropCause {
             Self::Draining => "Draining",
             Self::Unreachable => "Unreachable",
             Self::SendBufferFull => "SendBuffer",
+            Self::ReceiveBufferFull => "ReceiveBuffer",
             Self::TooLong => "TooLong",
             Self::Truncated => "Truncated",
             Self::UnexpectedSender => "Stranger",

@@ -119,7 +119,7 @@ impl Upstream {
         in_flight.backend().metrics.record_session_opened();
         let gso_supported = options::supports_gso(&socket);
         Rc::new(Self {
-            buffer: RefCell::new(SessionBuffer::new(&socket)),
+            buffer: RefCell::new(SessionBuffer::new()),
             socket,
             client,
             client_socket: RefCell::new(client_socket),

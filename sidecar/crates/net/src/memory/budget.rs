@@ -20,7 +20,7 @@ use super::demand::{Demand, EARLY_SIZE};
 /// Linux's default receive buffer.
 pub const MAX_INITIAL_SIZE: usize = 128 * 1024;
 /// Holds TCP's initial congestion window.
-const MIN_INITIAL_SIZE: usize = 16 * 1024;
+pub const MIN_INITIAL_SIZE: usize = 16 * 1024;
 /// Reservations get this share of the limit. The rest is for initial sizes, the heap and a safety margin.
 const CAPACITY_PERCENT: usize = 30;
 /// How full the budget may be for a buffer to get its preferred size, and its needed size. The last quarter is
@@ -160,7 +160,7 @@ impl Budget {
     }
 
     /// Returns `true` if idle holders keep so much that they should get no more than they need.
-    pub fn is_overcommitted(&self) -> bool {
+    pub(crate) fn is_overcommitted(&self) -> bool {
         self.lapsed.load(Relaxed) > self.share(IDLE_PERCENT)
     }
 
@@ -212,7 +212,7 @@ impl Reservation {
     }
 
     /// Stops charging for a holder that is idle and empty.
-    pub fn lapse(&mut self) {
+    pub(crate) fn lapse(&mut self) {
         self.split(self.size(), 0);
     }
 

@@ -24,7 +24,7 @@ use self::{
     controller::{Controller, Incident, Measurement, high_threshold},
 };
 pub use self::{
-    budget::{BUDGET, Budget, MAX_INITIAL_SIZE, OpenCount, Reservation},
+    budget::{BUDGET, Budget, MAX_INITIAL_SIZE, MIN_INITIAL_SIZE, OpenCount, Reservation},
     demand::Demand,
     stalls::StallGuard,
 };
@@ -37,7 +37,7 @@ use crate::limits::LogThrottle;
 /// A thread always takes this many connections and requests. They cannot be what fills the memory.
 pub const GUARANTEED_CONCURRENCY: usize = 32;
 /// A buffer counts as unused after this long without bulk data.
-pub(crate) const IDLE_PERIOD: Duration = Duration::from_secs(1);
+pub const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
 static CGROUP: LazyLock<Option<MemoryCgroup>> = LazyLock::new(MemoryCgroup::for_this_process);
 static CONTROLLER: Controller = Controller::new(&BUDGET);

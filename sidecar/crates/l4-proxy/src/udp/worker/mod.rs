@@ -27,14 +27,14 @@ use sidecar_core::{
 use sidecar_net::{
     FdQuota, HopChain,
     datagrams::{BATCH_SIZE, RecvBatch, SendTarget},
-    memory::{self, BUDGET, GUARANTEED_CONCURRENCY, MemoryLevel},
+    memory::{self, GUARANTEED_CONCURRENCY, IDLE_PERIOD, MemoryLevel},
 };
 use tokio::{
     io::Interest,
     net::UdpSocket,
     sync::{Notify, mpsc, watch},
     task::{spawn_local, yield_now},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -411,6 +411,7 @@ impl UdpWorker {
                     return self.counters.record_dropped(cause, send::remaining_datagrams(payloads, cursor));
                 }
             };
+            self.record_buffer_use(&upstream);
             let mut stats = SendStats::default();
             let result = send::send(&upstream.send_path_to_backend(), payloads, &mut cursor, &mut stats);
             if let Some(deadline) = upstream.record_sent(&stats, now) {
@@ -628,8 +629,16 @@ impl UdpWorker {
         AbortOnDropHandle::new(spawn_local(forward_responses(Rc::downgrade(self), Rc::clone(upstream))))
     }
 
+    #[inline]
+    fn record_buffer_use(self: &Rc<Self>, upstream: &Rc<Upstream>) {
+        if upstream.buffer.borrow_mut().record_use(&upstream.socket) {
+            spawn_local(watch_buffer(Rc::downgrade(self), Rc::downgrade(upstream)));
+        }
+    }
+
     /// Forwards one batch of responses to the client. Returns `true` if there may be more.
-    fn forward_response_batch(&self, upstream: &Upstream, interest: Interest) -> bool {
+    fn forward_response_batch(self: &Rc<Self>, upstream: &Rc<Upstream>, interest: Interest) -> bool {
+        self.record_buffer_use(upstream);
         with_receive_buffers(|batch| {
             let has_more = match receive(&upstream.socket, interest, batch) {
                 Ok(has_more) => has_more,
@@ -652,11 +661,8 @@ impl UdpWorker {
                 }
             }
             let payloads = &payloads[..count];
-            if has_more
-                || payloads.iter().map(Payload::byte_count).sum::<u64>() > BUDGET.initial_size() as u64 / 4
-            {
-                upstream.buffer.borrow_mut().grow(&upstream.socket);
-            }
+            let bytes = payloads.iter().map(Payload::byte_count).sum();
+            upstream.buffer.borrow_mut().record_batch(&upstream.socket, count, bytes, has_more);
             if !payloads.is_empty() {
                 self.send_to_client(upstream, payloads);
             }
@@ -820,6 +826,19 @@ fn is_socket_exhaustion(error: &io::Error) -> bool {
         libc::ENOSPC,
     ];
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
+}
+
+/// Counts the responses that overflow a session's buffer, until the session is idle or closed.
+async fn watch_buffer(worker: Weak<UdpWorker>, upstream: Weak<Upstream>) {
+    loop {
+        sleep(IDLE_PERIOD).await;
+        let (Some(worker), Some(upstream)) = (worker.upgrade(), upstream.upgrade()) else { return };
+        let mut buffer = upstream.buffer.borrow_mut();
+        worker.counters.record_dropped(DropCause::ReceiveBufferFull, buffer.take_dropped(&upstream.socket));
+        if buffer.release_if_idle(&upstream.socket) {
+            return;
+        }
+    }
 }
 
 async fn forward_responses(worker: Weak<UdpWorker>, upstream: Rc<Upstream>) {
