@@ -21,6 +21,7 @@ pub async fn run(workers: Vec<Worker>) {
     loop {
         timer.tick().await;
         let level = memory::refresh_level();
+        memory::record_slowdown();
         GROWN_SOCKETS.sweep(Instant::now(), level);
         if level > MemoryLevel::Normal {
             release_until = Instant::now() + RELEASE_PERIOD;

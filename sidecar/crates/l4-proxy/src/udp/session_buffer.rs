@@ -9,7 +9,7 @@ use std::{
 };
 
 use sidecar_net::{
-    memory::{BUDGET, Demand, MAX_INITIAL_SIZE, MIN_INITIAL_SIZE, OpenCount, Reservation},
+    memory::{self, BUDGET, Demand, MAX_INITIAL_SIZE, MIN_INITIAL_SIZE, OpenCount, Reservation},
     options,
 };
 use socket2::SockRef;
@@ -89,7 +89,11 @@ impl SessionBuffer {
             return 0;
         }
         let total = options::dropped_packets(socket).unwrap_or(self.dropped);
-        total.wrapping_sub(std::mem::replace(&mut self.dropped, total)).into()
+        let dropped = total.wrapping_sub(std::mem::replace(&mut self.dropped, total)).into();
+        if dropped > 0 && self.requested_size <= MAX_INITIAL_SIZE {
+            memory::record_dropped_datagrams(dropped);
+        }
+        dropped
     }
 
     /// Returns the buffer to the budget, and `true`, if it was not used since the last call.

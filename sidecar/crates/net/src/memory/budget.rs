@@ -9,7 +9,7 @@
 //! overcommits memory, so each kind of holder has a way to restrict itself once memory is measured to be short.
 
 use std::{
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -51,6 +51,7 @@ pub struct Budget {
     headroom: AtomicUsize,
     /// The number of open sockets and streams.
     open: AtomicUsize,
+    has_starved_transfer: AtomicBool,
     /// Keeps the callers of [`Self::reserve_whole`] in order.
     waiters: Mutex<()>,
 }
@@ -79,6 +80,7 @@ impl Budget {
             large_reads: AtomicUsize::new(0),
             headroom: AtomicUsize::new(usize::MAX),
             open: AtomicUsize::new(0),
+            has_starved_transfer: AtomicBool::new(false),
             waiters: Mutex::const_new(()),
         }
     }
@@ -170,6 +172,11 @@ impl Budget {
         unused.min(self.free(self.capacity(), 0)) / 4
     }
 
+    /// Returns `true` if the budget has limited a transfer's rate since the last call.
+    pub(super) fn take_starvation_flag(&self) -> bool {
+        self.has_starved_transfer.swap(false, Relaxed)
+    }
+
     fn share(&self, percent: usize) -> usize {
         self.capacity() / 100 * percent
     }
@@ -188,7 +195,11 @@ impl Reservation {
         let distant = ((free(DISTANT_PERCENT) as u128).pow(2) / self.budget.capacity() as u128) as usize;
         let max_needed = (initial + distant).max((initial + free(100) / 4).min(EARLY_SIZE));
         let max_preferred = initial + free(PREFERRED_PERCENT) / 4;
-        demand.needed.min(max_needed).max(demand.preferred.min(max_preferred)).max(initial)
+        let size = demand.needed.min(max_needed).max(demand.preferred.min(max_preferred)).max(initial);
+        if demand.is_starved_by(size.max(MAX_INITIAL_SIZE)) {
+            self.budget.has_starved_transfer.store(true, Relaxed);
+        }
+        size
     }
 
     pub(crate) fn budget(&self) -> &'static Budget {

@@ -18,6 +18,8 @@ const CRITICAL_PERCENT: u8 = 90;
 const MIN_MEASURE_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 const MEASURE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// Transfers must be slowed in this many seconds of a minute for it to be a problem.
+const MIN_SLOW_SECONDS: u64 = 10;
 
 #[derive(Debug)]
 pub(super) struct Controller {
@@ -45,6 +47,11 @@ pub(super) struct Measurement {
 pub(super) enum Incident {
     RejectedForMemory,
     RejectedAtConnectionLimit,
+    DroppedDatagram,
+    /// A second in which a transfer needed more than the other transfers had left.
+    SlowedByTransfers,
+    /// A second in which a transfer needed more than the measured usage allowed.
+    SlowedByUsage,
 }
 
 impl Controller {
@@ -120,6 +127,15 @@ impl Controller {
         self.incidents[incident as usize].fetch_add(count, Relaxed);
     }
 
+    /// Call this once per second while transfers run.
+    pub(super) fn record_slowdown(&self) {
+        if self.budget.take_starvation_flag() {
+            let unreserved = self.budget.capacity().saturating_sub(self.budget.reserved());
+            let is_usage_high = self.budget.headroom() <= unreserved;
+            self.record(if is_usage_high { Incident::SlowedByUsage } else { Incident::SlowedByTransfers }, 1);
+        }
+    }
+
     pub(super) fn count(&self, incident: Incident) -> u64 {
         self.incidents[incident as usize].load(Relaxed)
     }
@@ -140,7 +156,13 @@ impl Controller {
 }
 
 impl Incident {
-    const ALL: [Self; 2] = [Self::RejectedForMemory, Self::RejectedAtConnectionLimit];
+    const ALL: [Self; 5] = [
+        Self::RejectedForMemory,
+        Self::RejectedAtConnectionLimit,
+        Self::DroppedDatagram,
+        Self::SlowedByTransfers,
+        Self::SlowedByUsage,
+    ];
 
     /// Returns the cause and its fix.
     pub(super) fn describe(self) -> (&'static str, &'static str) {
@@ -150,13 +172,27 @@ impl Incident {
             Self::RejectedAtConnectionLimit => {
                 ("rejecting traffic at the connection limit", "raise the open file limit or add replicas")
             }
+            Self::DroppedDatagram => {
+                ("dropping UDP responses because the memory limit leaves their buffers small", more_memory)
+            }
+            Self::SlowedByTransfers => {
+                ("slowing transfers because running and paused ones hold the buffer budget", more_memory)
+            }
+            Self::SlowedByUsage => ("slowing transfers because memory is short", more_memory),
         }
     }
 
     fn problem(self, count: u64) -> Option<SidecarProblem> {
         let (message, fix) = self.describe();
         let problem = || SidecarProblem::new(Code::Overloaded, "the sidecar", message, fix);
-        (count > 0).then(|| SidecarProblem { failed_calls: count, ..problem() })
+        let warning = || SidecarProblem { severity: Severity::Warning, ..problem() };
+        match self {
+            Self::RejectedForMemory | Self::RejectedAtConnectionLimit => {
+                (count > 0).then(|| SidecarProblem { failed_calls: count, ..problem() })
+            }
+            Self::DroppedDatagram => (count > 0).then(warning),
+            Self::SlowedByTransfers | Self::SlowedByUsage => (count >= MIN_SLOW_SECONDS).then(warning),
+        }
     }
 }
 
@@ -167,6 +203,7 @@ pub(super) fn high_threshold(limit: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::memory::{Demand, Reservation};
 
     const MIB: u64 = 1 << 20;
 
@@ -215,6 +252,37 @@ mod tests {
             assert_eq!((controller.level(), controller.problems().len()), (level, problems));
             assert_eq!(controller.budget.headroom() > 0, level == MemoryLevel::Normal);
             now += MEASURE_RETRY_INTERVAL;
+        }
+    }
+
+    #[test]
+    fn lasting_slowdown_is_reported_with_its_cause() {
+        const DISTANT: Demand = Demand { needed: 4 << 20, preferred: 0 };
+        for (used_mib, others, are_idle, cause) in [
+            (20, 0, false, None),
+            (20, 100, true, None),
+            (20, 100, false, Some(Incident::SlowedByTransfers)),
+            (95, 0, false, Some(Incident::SlowedByUsage)),
+        ] {
+            let controller = controller();
+            controller
+                .refresh(Instant::now(), || Some(Measurement { used: used_mib * MIB, limit: 128 * MIB }));
+            let reserve = || {
+                let mut reservation = controller.budget.reservation();
+                reservation.set(reservation.allowance(DISTANT, 0));
+                reservation
+            };
+            let mut held: Vec<_> = (0..others).map(|_| reserve()).collect();
+            held.iter_mut().filter(|_| are_idle).for_each(Reservation::lapse);
+            for _ in 0..MIN_SLOW_SECONDS {
+                assert!(controller.problems().is_empty());
+                drop(reserve());
+                controller.record_slowdown();
+            }
+            assert_eq!(
+                messages(&controller),
+                Vec::from_iter(cause.map(|cause| (cause.describe().0.to_owned(), 0)))
+            );
         }
     }
 

@@ -96,6 +96,16 @@ pub(crate) fn record_rejection_at_connection_limit() {
     record(Incident::RejectedAtConnectionLimit, 1);
 }
 
+/// Counts and logs datagrams that did not fit into a buffer which the budget had kept small.
+pub fn record_dropped_datagrams(count: u64) {
+    record(Incident::DroppedDatagram, count);
+}
+
+/// Notes whether the budget has slowed a transfer in the past second.
+pub(crate) fn record_slowdown() {
+    CONTROLLER.record_slowdown();
+}
+
 fn record(incident: Incident, count: u64) {
     CONTROLLER.record(incident, count);
     if LOG_THROTTLE.should_log() {
