@@ -263,6 +263,17 @@ impl Socket {
         }
     }
 
+    /// Call this before reading from `source` what is to be written here. While a shared tunnel is the bottleneck of
+    /// many connections, each would otherwise hold a full copy buffer on top of its full socket.
+    pub fn poll_send_turn(&self, context: &Context<'_>, source: &AsyncTcpStream) -> Poll<()> {
+        match self.carrier() {
+            Carrier::SharedTunnel(stream) => {
+                stream.poll_send_turn(context, || rustix::io::ioctl_fionread(source).unwrap_or(0) as usize)
+            }
+            Carrier::Tcp(_) | Carrier::Unix(_) => Poll::Ready(()),
+        }
+    }
+
     /// Waits until the peer closes its write side or the connection fails.
     pub async fn wait_for_peer_close(&self) {
         match self.carrier() {

@@ -104,6 +104,9 @@ const MAX_PRIORITIZED_BYTES: usize = 32 * 1024;
 /// stream.
 const UNUSED_SEND_CAPACITY_TIMEOUT: Micros = SECOND / 100;
 
+/// With fewer waiting streams, the data that they hold ready takes little memory.
+const MIN_LONG_SEND_QUEUE: usize = 32;
+
 /// A SETTINGS frame that changes the initial window size is expensive, because every open stream must be
 /// updated. It costs one extra token of the control frame rate limit for each group of this many open
 /// streams.
@@ -1849,6 +1852,27 @@ impl Connection {
             }
         }
         self.send_data(id, data, false)
+    }
+
+    /// Returns `false` if many streams wait to send, and this one has to wait behind them for an
+    /// [`Event::SendCapacity`]. The caller can then leave its `available` bytes where they are until then.
+    pub fn take_send_turn(&mut self, id: StreamId, available: impl FnOnce() -> usize) -> bool {
+        if self.send_flow.queue.len() < MIN_LONG_SEND_QUEUE {
+            return true;
+        }
+        let Some(stream) = self.streams.get(id).filter(|stream| !stream.is_reset && !stream.send_ended)
+        else {
+            return true;
+        };
+        if stream.send_state == SendState::Idle && stream.send_window > 0 {
+            let available = available();
+            if available > MAX_PRIORITIZED_STREAM_BYTES {
+                let frame_len = available.min(MAX_PAYLOAD_LEN).min(stream.send_window as usize);
+                stream.send_state = SendState::WaitingForCapacity(frame_len as u32);
+                self.send_flow.queue.push_back(id);
+            }
+        }
+        !matches!(stream.send_state, SendState::WaitingForCapacity(_))
     }
 
     /// Returns `true` if only unwritten output keeps the stream from sending, and not flow control.

@@ -146,6 +146,28 @@ fn small_message_goes_ahead_of_queued_streams() {
 }
 
 #[test]
+fn large_message_takes_its_turn_before_it_is_read() {
+    for (waiting, available, may_send) in [(4, 64_000, true), (40, 1000, true), (40, 64_000, false)] {
+        let mut harness = Harness::server();
+        let streams = open_streams(&mut harness, (0..=waiting).map(|index| 2 * index + 1));
+        harness.connection.set_max_queued_data(0);
+        let (last, others) = streams.split_last().unwrap();
+        for stream in others {
+            assert_eq!(harness.connection.send_data(*stream, &[0], false), 0);
+        }
+        assert_eq!(harness.connection.take_send_turn(*last, || available), may_send);
+        harness.connection.set_max_queued_data(1 << 16);
+        let mut is_woken = false;
+        let on_event = |_: &mut Connection, event: Event<'_>| {
+            is_woken |= matches!(event, Event::SendCapacity { stream } if stream == *last);
+        };
+        harness.feed_with(&[], on_event).unwrap();
+        assert_eq!(is_woken, !may_send);
+        assert!(harness.connection.take_send_turn(*last, || available));
+    }
+}
+
+#[test]
 fn distant_sender_can_use_nearly_whole_window_per_round_trip() {
     const WINDOW: u32 = 4 << 20;
     let mut harness = Harness::server_with(Settings { initial_stream_window: WINDOW, ..LARGE_WINDOWS });

@@ -354,6 +354,7 @@ impl Flow {
             // Wait for readiness first, so that an idle socket holds no buffer.
             Some(source) => {
                 ready!(source.poll_read_ready(context))?;
+                ready!(sink.socket().poll_send_turn(context, source));
                 urgent::is_next_byte_urgent(source)?
             }
             None => false,

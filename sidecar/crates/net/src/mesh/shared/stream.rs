@@ -143,6 +143,20 @@ impl TunnelStream {
         Poll::Ready(Ok(written))
     }
 
+    /// Waits while the tunnel is crowded, if the caller has many bytes `available` to write.
+    pub(crate) fn poll_send_turn(
+        &self,
+        context: &Context<'_>,
+        available: impl FnOnce() -> usize,
+    ) -> Poll<()> {
+        let session = &mut *self.tunnel.session.lock();
+        if session.stream(self.id).reset.is_some() || session.http2.take_send_turn(self.id, available) {
+            return Poll::Ready(());
+        }
+        session.stream(self.id).writer = Some(context.waker().clone());
+        Poll::Pending
+    }
+
     pub(in crate::mesh) fn shutdown_write(&self) {
         let mut session = self.tunnel.session.lock();
         session.http2.send_data(self.id, &[], true);
