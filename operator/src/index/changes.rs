@@ -213,7 +213,8 @@ impl Index {
     /// new pods.
     pub(crate) fn on_limits_changed(&self) {
         self.cluster.rcu(|before| {
-            let quotas = self.cpu_quotas.entries().into_iter().map(|(quota, info)| (quota.namespace, info));
+            let quotas =
+                self.compute_quotas.entries().into_iter().map(|(quota, info)| (quota.namespace, info));
             let ranges =
                 self.limit_ranges.entries().into_iter().map(|(range, info)| (range.namespace, *info));
             ClusterInfo::clone(before).with_quotas(quotas).with_limit_ranges(ranges)
@@ -284,7 +285,7 @@ mod tests {
     use super::*;
     use crate::index::{
         MaybeParsed,
-        objects::{CpuQuotaInfo, LimitRangeInfo},
+        objects::{ComputeQuotaInfo, LimitRangeInfo},
         testing,
     };
 
@@ -385,7 +386,7 @@ mod tests {
         index.on_nodes_changed();
         assert!(take_requeued(&index).is_empty());
 
-        index.cpu_quotas.set(ObjectKey::new("a", "quota"), Some(CpuQuotaInfo::default()));
+        index.compute_quotas.set(ObjectKey::new("a", "quota"), Some(ComputeQuotaInfo::CPU_LIMITS));
         index.on_limits_changed();
         assert!(platform("a").needs_cpu_limit && !platform("b").needs_cpu_limit);
         assert!(!platform("b").supports_native_sidecars, "node state is preserved");
@@ -405,7 +406,7 @@ mod tests {
             let index = Index::default();
             let start = Barrier::new(2);
             index.nodes.set(ObjectKey::new("", "node"), Some(NodeInfo::LegacyKubelet(Default::default())));
-            index.cpu_quotas.set(ObjectKey::new("a", "quota"), Some(CpuQuotaInfo::default()));
+            index.compute_quotas.set(ObjectKey::new("a", "quota"), Some(ComputeQuotaInfo::CPU_LIMITS));
             thread::scope(|scope| {
                 let index = &index;
                 let start = &start;

@@ -42,7 +42,7 @@ pub(crate) use lenient::MaybeParsed;
 pub(crate) use mesh::{EffectiveMesh, MeshBlock, MeshSelection, applied_mesh_blocks};
 pub use objects::PodInfo;
 pub(crate) use objects::{
-    CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, ServiceInfo, ServicePortInfo,
+    ComputeQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, ServiceInfo, ServicePortInfo,
 };
 pub(crate) use owned::{
     Digest, OwnedKind, config_map_digest, config_versions, role_binding_digest, role_digest, service_digest,

@@ -27,7 +27,7 @@ use super::{
 use crate::inject::{self, openshift::IdRanges};
 pub(crate) use crate::inject::{
     limit_range::LimitRange as LimitRangeInfo,
-    quota::CpuQuota as CpuQuotaInfo,
+    quota::ComputeQuota as ComputeQuotaInfo,
     services::{ServiceInfo, ServicePortInfo},
 };
 

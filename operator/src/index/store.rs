@@ -17,7 +17,9 @@ use super::{
     cache::{ObjectKey, WatchCache},
     effective::EffectivePolicyCache,
     intern::MetadataInterner,
-    objects::{CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo},
+    objects::{
+        ComputeQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, PodInfo, ServiceInfo,
+    },
     owned::{self, OwnedKind},
     pods_by_policy::PodsByNamespace,
     policy_info::{ClusterPolicyInfo, PolicyInfo},
@@ -47,7 +49,7 @@ pub struct Index {
     pub(crate) interner: MetadataInterner,
     pub(crate) nodes: WatchCache<NodeInfo>,
     pub(super) networks: NetworkSources,
-    pub(crate) cpu_quotas: WatchCache<CpuQuotaInfo>,
+    pub(crate) compute_quotas: WatchCache<ComputeQuotaInfo>,
     pub(crate) limit_ranges: WatchCache<LimitRangeInfo>,
     /// Gateway API HTTPRoutes. Empty if the Gateway API CRDs are not installed.
     pub(super) http_routes: WatchCache<RouteInfo>,
@@ -100,7 +102,7 @@ impl Default for Index {
             interner: MetadataInterner::default(),
             nodes: WatchCache::default(),
             networks: NetworkSources::default(),
-            cpu_quotas: WatchCache::default(),
+            compute_quotas: WatchCache::default(),
             limit_ranges: WatchCache::default(),
             http_routes: WatchCache::default(),
             grpc_routes: WatchCache::default(),

@@ -27,7 +27,7 @@ use super::{
     gateway_watches::{watch_grants, watch_optional_kind, watch_routes},
     lenient::MaybeParsed,
     networks::watch_service_ranges,
-    objects::{CpuQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, ServiceInfo},
+    objects::{ComputeQuotaInfo, LimitRangeInfo, NamespaceInfo, NodeInfo, OwnedObjectInfo, ServiceInfo},
     owned::OwnedKind,
     policy_info::{ClusterPolicyInfo, PolicyInfo},
     slices::{HEADLESS_LABEL, SlicePorts},
@@ -80,7 +80,7 @@ pub fn index_watches(client: &Client, index: &Arc<Index>) -> Vec<BoxFuture<'stat
             }
         }),
         run_watch(client, all(), index, |index, event: Event<ResourceQuota>| {
-            if !index.cpu_quotas.apply_event(event, CpuQuotaInfo::parse).is_empty() {
+            if !index.compute_quotas.apply_event(event, ComputeQuotaInfo::parse).is_empty() {
                 index.on_limits_changed();
             }
         }),

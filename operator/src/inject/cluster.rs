@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     InjectRequest, PlatformInfo, limit_range::LimitRange, openshift::IdRanges, pod::PodView, pod_profile,
-    quota::CpuQuota,
+    quota::ComputeQuota,
 };
 
 type Labels = BTreeMap<String, String>;
@@ -17,8 +17,8 @@ type Labels = BTreeMap<String, String>;
 pub struct ClusterInfo {
     /// Label sets of nodes whose kubelet does not support native sidecars. Empty in most clusters.
     pub legacy_node_labels: BTreeSet<Labels>,
-    /// Quotas that reject containers without a CPU limit, by namespace.
-    pub(crate) cpu_quotas: BTreeMap<String, Vec<Arc<CpuQuota>>>,
+    /// Quotas on CPU limits or memory requests, by namespace.
+    pub(crate) compute_quotas: BTreeMap<String, Vec<Arc<ComputeQuota>>>,
     /// The intersection of all LimitRanges in each namespace.
     pub(crate) limit_ranges: BTreeMap<String, LimitRange>,
     /// OpenShift's ID ranges, by namespace.
@@ -28,14 +28,14 @@ pub struct ClusterInfo {
 impl ClusterInfo {
     /// Replaces the quotas with the given `(namespace, quota)` pairs.
     #[must_use]
-    pub(crate) fn with_quotas(mut self, quotas: impl Iterator<Item = (String, Arc<CpuQuota>)>) -> Self {
-        self.cpu_quotas.clear();
+    pub(crate) fn with_quotas(mut self, quotas: impl Iterator<Item = (String, Arc<ComputeQuota>)>) -> Self {
+        self.compute_quotas.clear();
         quotas.for_each(|(namespace, quota)| self.add_quota(namespace, quota));
         self
     }
 
-    pub(crate) fn add_quota(&mut self, namespace: String, quota: Arc<CpuQuota>) {
-        self.cpu_quotas.entry(namespace).or_default().push(quota);
+    pub(crate) fn add_quota(&mut self, namespace: String, quota: Arc<ComputeQuota>) {
+        self.compute_quotas.entry(namespace).or_default().push(quota);
     }
 
     /// Replaces the LimitRanges with the given `(namespace, range)` pairs.
@@ -62,26 +62,30 @@ impl ClusterInfo {
     /// Returns the capabilities and constraints for a pod being created.
     pub(crate) fn platform_for_pod(&self, request: &InjectRequest<'_>) -> PlatformInfo {
         let pod = PodView::new(request.pod);
-        let mut quotas = self.cpu_quotas.get(request.namespace).into_iter().flatten();
-        let needs_cpu_limit = quotas.any(|quota| quota.applies_to(&pod));
+        let quotas = self.quotas_in(request.namespace).filter(|quota| quota.applies_to(&pod));
+        let needs_cpu_limit = quotas.clone().any(|quota| quota.counts_cpu_limits);
+        let has_memory_quota = quotas.clone().any(|quota| quota.counts_memory_requests);
         let platform = self.platform_for_namespace(request.namespace, &pod_profile::node_selector(&pod));
         let id_ranges = platform.id_ranges.filter(|ranges| ranges.are_mapped_in(&pod));
-        PlatformInfo { needs_cpu_limit, id_ranges, ..platform }
+        PlatformInfo { needs_cpu_limit, has_memory_quota, id_ranges, ..platform }
     }
 
     /// Returns the capabilities and constraints common to all pods in `namespace` with this node selector.
     pub(crate) fn platform_for_namespace(&self, namespace: &str, node_selector: &Labels) -> PlatformInfo {
         let matches_selector =
             |node: &Labels| node_selector.iter().all(|(key, value)| node.get(key) == Some(value));
+        let quotas = self.quotas_in(namespace).filter(|quota| quota.applies_to_all_pods());
         PlatformInfo {
             supports_native_sidecars: !self.legacy_node_labels.iter().any(matches_selector),
-            needs_cpu_limit: self
-                .cpu_quotas
-                .get(namespace)
-                .is_some_and(|quotas| quotas.iter().any(|quota| quota.applies_to_all_pods())),
+            needs_cpu_limit: quotas.clone().any(|quota| quota.counts_cpu_limits),
+            has_memory_quota: quotas.clone().any(|quota| quota.counts_memory_requests),
             limit_range: self.limit_ranges.get(namespace).copied().unwrap_or_default(),
             id_ranges: self.id_ranges.get(namespace).copied(),
         }
+    }
+
+    fn quotas_in(&self, namespace: &str) -> std::slice::Iter<'_, Arc<ComputeQuota>> {
+        self.compute_quotas.get(namespace).map_or(&[][..], Vec::as_slice).iter()
     }
 }
 
@@ -101,7 +105,7 @@ mod tests {
             legacy_node_labels: [labels(&[("pool", "old"), ("disk", "ssd")])].into(),
             ..ClusterInfo::default()
         };
-        let quotas = [("tight".to_owned(), Arc::default())];
+        let quotas = [("tight".to_owned(), Arc::new(ComputeQuota::CPU_LIMITS))];
         let cluster = cluster.with_quotas(quotas.into_iter());
         for (selector, native) in [
             (json!(null), false),

@@ -24,6 +24,9 @@ pub struct LimitRange {
     /// Ephemeral storage, in bytes.
     #[serde(skip_serializing_if = "ResourceRange::is_unbounded")]
     storage: ResourceRange,
+    /// Whether the ratio of a memory limit to its request is restricted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_memory_ratio: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -53,9 +56,10 @@ impl LimitRange {
         cpu: ResourceRange::UNBOUNDED,
         memory: ResourceRange::UNBOUNDED,
         storage: ResourceRange::UNBOUNDED,
+        has_memory_ratio: false,
     };
 
-    /// Returns `None` if the LimitRange sets no minimum or maximum for containers.
+    /// Returns `None` if the LimitRange sets no minimum, maximum or memory ratio for containers.
     pub fn parse(range: v1::LimitRange) -> Option<Self> {
         let limits = range.spec?.limits.into_iter().filter(|limit| limit.type_ == "Container");
         let ranges = limits.map(|limit| {
@@ -69,6 +73,10 @@ impl LimitRange {
                 cpu: range("cpu", MILLICORE),
                 memory: range("memory", BYTE),
                 storage: range("ephemeral-storage", BYTE),
+                has_memory_ratio: limit
+                    .max_limit_request_ratio
+                    .as_ref()
+                    .is_some_and(|ratios| ratios.contains_key("memory")),
             }
         });
         ranges.reduce(Self::intersect).filter(|range| !range.is_unbounded())
@@ -81,6 +89,7 @@ impl LimitRange {
             cpu: self.cpu.intersect(other.cpu),
             memory: self.memory.intersect(other.memory),
             storage: self.storage.intersect(other.storage),
+            has_memory_ratio: self.has_memory_ratio || other.has_memory_ratio,
         }
     }
 
@@ -93,6 +102,11 @@ impl LimitRange {
 
     pub(super) fn is_unbounded(&self) -> bool {
         *self == Self::UNBOUNDED
+    }
+
+    /// Returns `true` if a container may have a memory limit without requesting any memory.
+    pub(super) fn allows_zero_memory_request(self) -> bool {
+        self.memory.min.is_none() && !self.has_memory_ratio
     }
 
     /// Clamps a CPU quantity to the range.
@@ -188,7 +202,7 @@ mod tests {
         let expected = LimitRange {
             cpu: ResourceRange { min: Some(100), max: Some(2000) },
             memory: ResourceRange { min: Some(64_000_000), max: Some(200_000_000) },
-            storage: ResourceRange::UNBOUNDED,
+            ..LimitRange::UNBOUNDED
         };
         assert_eq!(actual, Some(expected));
     }

@@ -19,6 +19,7 @@ mod error;
 mod files;
 pub(crate) mod kv_group;
 pub(crate) mod limit_range;
+mod memory;
 pub(crate) mod mesh;
 pub(crate) mod mesh_drift;
 mod mesh_plan;
@@ -136,6 +137,8 @@ pub struct PlatformInfo {
     pub supports_native_sidecars: bool,
     /// Whether a ResourceQuota in the namespace rejects containers without a CPU limit.
     pub needs_cpu_limit: bool,
+    /// Whether a ResourceQuota in the namespace counts memory requests.
+    pub has_memory_quota: bool,
     /// Per-container resource range imposed by the namespace's LimitRanges.
     pub limit_range: LimitRange,
     /// The user and group IDs that OpenShift allocated to the namespace.
@@ -147,6 +150,7 @@ impl PlatformInfo {
     pub const UNCONSTRAINED: Self = Self {
         supports_native_sidecars: true,
         needs_cpu_limit: false,
+        has_memory_quota: false,
         limit_range: LimitRange::UNBOUNDED,
         id_ranges: None,
     };
@@ -373,6 +377,7 @@ fn inject_opted_in_pod(
     validate::check_template_bounds(&policy, &template, settings)?;
     platform.limit_range.check(&template.container)?;
     let mut warnings = conflict::check_ports(pod, &policy, template.placement)?;
+    warnings.extend(template.fit_memory(pod, &policy, &profile, platform, settings)?);
     if template.placement == SidecarPlacement::Container
         && pod.runs_to_completion()
         && !policy.spec.injection.watch_own_pod

@@ -1,4 +1,4 @@
-//! Tracks ResourceQuotas that reject containers without a CPU limit, and which pods they apply to.
+//! Tracks ResourceQuotas that affect the sidecar's defaults, and which pods they apply to.
 
 use k8s_openapi::api::core::v1::{ResourceQuota, ScopedResourceSelectorRequirement};
 use serde_json::Value;
@@ -6,19 +6,29 @@ use serde_json::Value;
 use super::pod::PodView;
 
 const CPU_LIMITS_RESOURCE: &str = "limits.cpu";
+const MEMORY_REQUESTS_RESOURCES: [&str; 2] = ["requests.memory", "memory"];
 
-/// A ResourceQuota that restricts `limits.cpu`. Only its scopes are stored, which determine the pods that it
-/// applies to.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct CpuQuota {
+/// A ResourceQuota that restricts CPU limits or memory requests. Its scopes determine the pods that it applies to.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ComputeQuota {
+    /// Such a quota rejects containers without a CPU limit.
+    pub(crate) counts_cpu_limits: bool,
+    pub(super) counts_memory_requests: bool,
     scopes: Vec<ScopedResourceSelectorRequirement>,
 }
 
-impl CpuQuota {
-    /// Returns `None` if the quota does not restrict `limits.cpu`.
+impl ComputeQuota {
+    #[cfg(test)]
+    pub(crate) const CPU_LIMITS: Self =
+        Self { counts_cpu_limits: true, counts_memory_requests: false, scopes: Vec::new() };
+
+    /// Returns `None` if the quota restricts neither.
     pub(crate) fn parse(quota: ResourceQuota) -> Option<Self> {
         let spec = quota.spec?;
-        spec.hard?.contains_key(CPU_LIMITS_RESOURCE).then_some(())?;
+        let hard = spec.hard?;
+        let counts_cpu_limits = hard.contains_key(CPU_LIMITS_RESOURCE);
+        let counts_memory_requests = MEMORY_REQUESTS_RESOURCES.iter().any(|name| hard.contains_key(*name));
+        (counts_cpu_limits || counts_memory_requests).then_some(())?;
         let exists = |scope_name| ScopedResourceSelectorRequirement {
             scope_name,
             operator: "Exists".to_owned(),
@@ -27,7 +37,7 @@ impl CpuQuota {
         let mut scopes: Vec<_> = spec.scopes.unwrap_or_default().into_iter().map(exists).collect();
         scopes
             .extend(spec.scope_selector.and_then(|selector| selector.match_expressions).unwrap_or_default());
-        Some(Self { scopes })
+        Some(Self { counts_cpu_limits, counts_memory_requests, scopes })
     }
 
     /// Returns `true` if the quota applies to every pod in its namespace.
@@ -69,12 +79,16 @@ mod tests {
 
     use super::*;
 
-    fn quota(spec: Value) -> Option<CpuQuota> {
-        CpuQuota::parse(serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": spec})).unwrap())
+    fn quota(spec: Value) -> Option<ComputeQuota> {
+        ComputeQuota::parse(serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": spec})).unwrap())
     }
 
     #[test]
-    fn parses_only_cpu_limit_quotas() {
+    fn parses_only_quotas_on_cpu_limits_or_memory_requests() {
+        for name in MEMORY_REQUESTS_RESOURCES {
+            let quota = quota(json!({"hard": {name: "5Gi"}})).unwrap();
+            assert!(quota.counts_memory_requests && !quota.counts_cpu_limits);
+        }
         assert!(quota(json!({"hard": {"limits.cpu": "10", "pods": "5"}})).is_some());
         assert!(quota(json!({"hard": {"requests.cpu": "10", "limits.memory": "5Gi"}})).is_none());
     }

@@ -40,7 +40,7 @@ const MAX_THREADS: u128 = 64;
 /// The sidecar's resource requests and limits. A request never exceeds its limit.
 ///
 /// Both requests and the memory limit are always set, unless the pod sets that resource at pod level. In that
-/// case only values from the pod's annotations are used.
+/// case only values from the pod's annotations are used, until [`super::memory`] adjusts them.
 #[derive(Debug)]
 pub(super) struct SidecarResources {
     cpu_request: Option<Quantity>,
@@ -177,6 +177,10 @@ impl SidecarResources {
     /// default.
     pub(super) fn threads(&self) -> Option<u128> {
         self.cpu_limit.as_ref().map(|limit| limit.ceil().clamp(1, MAX_THREADS))
+    }
+
+    pub(super) fn into_memory_limit(self) -> Option<Quantity> {
+        self.memory_limit
     }
 
     pub(super) fn to_json(&self) -> Value {

@@ -22,11 +22,14 @@ use super::{
     InjectError, InjectSettings, PlatformInfo,
     cache::{self, CacheVolume},
     captured::{self, HostCapturePlan},
-    credentials, files, kv_group, mesh,
+    credentials, files, kv_group,
+    memory::MemoryAdjustment,
+    mesh,
     mesh_plan::MeshPlan,
     overrides::PodOverrides,
     patch::field_ref_env,
     placement::{SidecarPlacement, resolve_placement},
+    pod::PodView,
     pod_profile::PodProfile,
     proxy, pull_secrets,
     resources::SidecarResources,
@@ -60,6 +63,7 @@ pub(super) struct SidecarTemplate {
     /// The container as it is hashed. [`Self::into_container`] returns the one to inject.
     pub(super) container: Value,
     pull_policy: ImagePullPolicy,
+    memory: MemoryAdjustment,
     /// Names of the Secrets for pulling the image.
     pub(super) pull_secrets: Vec<String>,
     pub(super) user: SidecarUser,
@@ -275,6 +279,7 @@ impl SidecarTemplate {
         Ok(Self {
             placement,
             container,
+            memory: MemoryAdjustment::default(),
             pull_policy: injection.image_pull_policy.unwrap_or(settings.image_pull_policy),
             pull_secrets: pull_secrets::configured_names(policy, settings),
             user: SidecarUser::new(policy, platform.id_ranges),
@@ -289,6 +294,24 @@ impl SidecarTemplate {
         })
     }
 
+    /// Adapts the memory of a new pod's sidecar to that pod. Returns a warning if it cannot.
+    pub(super) fn fit_memory(
+        &mut self,
+        pod: &PodView<'_>,
+        policy: &SidecarPolicy,
+        profile: &PodProfile,
+        platform: PlatformInfo,
+        settings: &InjectSettings,
+    ) -> Result<Option<String>, InjectError> {
+        let overrides = PodOverrides::parse(&pod.annotations()?)?;
+        self.memory = if profile.memory_of_pod {
+            MemoryAdjustment::within_pod_limit(pod, &overrides, policy, profile, &settings.bounds)
+        } else {
+            MemoryAdjustment::for_store(&self.container["resources"], &overrides, policy, platform)
+        };
+        Ok(self.memory.warning.take())
+    }
+
     /// Returns the name and mount path of each volume that user containers read.
     pub(super) fn shared_mounts(&self) -> Vec<(&str, &str)> {
         let files = self.files_mount_path.iter().map(|path| (volumes::FILES, path.as_str()));
@@ -298,9 +321,10 @@ impl SidecarTemplate {
 
     /// Returns the container to inject. It adds the settings that are not hashed, because they are no reason
     /// to replace a running pod: the captured hostnames, the pull policy and the namespace's IDs. The mesh's
-    /// variables are not hashed either, because they depend on the pod's spec.
+    /// variables and the adjustment of the memory are not hashed either, because they depend on the pod's spec.
     pub(super) fn into_container(self, captured: &HostCapturePlan, mesh: &MeshPlan) -> Value {
-        let Self { mut container, pull_policy, user, .. } = self;
+        let Self { mut container, pull_policy, memory, user, .. } = self;
+        memory.apply(&mut container["resources"]);
         if let Some(variables) = container["env"].as_array_mut() {
             variables.extend(captured.captured_ports_env_var());
             variables.extend(mesh.env_vars());

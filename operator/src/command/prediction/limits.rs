@@ -17,7 +17,7 @@ use crate::{
         finding::{Finding, Severity},
         manifests::documents::{Document, all_objects},
     },
-    index::{CpuQuotaInfo, KubePolicySource, LimitRangeInfo},
+    index::{ComputeQuotaInfo, KubePolicySource, LimitRangeInfo},
     inject::{
         DEFAULT_CPU_LIMIT, DEFAULT_MEMORY_LIMIT_MIB, InjectSettings, cluster::ClusterInfo,
         openshift::IdRanges, validate::check_limit_range,
@@ -44,7 +44,7 @@ pub(crate) async fn check_resource_limits(client: &Client, namespace: &str) -> V
 
 fn check_quotas(quotas: &[ResourceQuota], namespace: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if quotas.iter().cloned().any(|quota| CpuQuotaInfo::parse(quota).is_some()) {
+    if quotas.iter().cloned().filter_map(ComputeQuotaInfo::parse).any(|quota| quota.counts_cpu_limits) {
         let text = format!(
             "a quota in namespace {namespace} counts CPU limits: each sidecar in its scope uses {DEFAULT_CPU_LIMIT} of it"
         );
@@ -149,7 +149,7 @@ pub(crate) async fn load_limits_from_cluster(
 }
 
 fn add_quotas(cluster: &mut ClusterInfo, namespace: &str, quotas: impl IntoIterator<Item = ResourceQuota>) {
-    for quota in quotas.into_iter().filter_map(CpuQuotaInfo::parse) {
+    for quota in quotas.into_iter().filter_map(ComputeQuotaInfo::parse) {
         cluster.add_quota(namespace.to_owned(), Arc::new(quota));
     }
 }

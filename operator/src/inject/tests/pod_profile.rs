@@ -72,6 +72,70 @@ fn pod_level_resources_suppress_sidecar_resources() {
     assert_eq!(sidecar_resources(&annotated, policy_spec, NATIVE), json!({"limits": {"memory": "32Mi"}}));
 }
 
+/// Returns the sidecar's memory request and limit, and the warnings.
+fn sidecar_memory(pod: &Value, spec: &Value, platform: PlatformInfo) -> (Value, String) {
+    let resources = sidecar_resources(pod, spec.clone(), platform);
+    let InjectDecision::Inject { warnings, .. } = decide(pod, &[policy("data", spec.clone())], platform)
+    else {
+        panic!("the pod should be injected");
+    };
+    (json!([resources["requests"]["memory"], resources["limits"]["memory"]]), warnings.concat())
+}
+
+#[test]
+fn default_request_grows_with_store_unless_a_quota_counts_it() {
+    let quota = PlatformInfo { has_memory_quota: true, ..NATIVE };
+    let large = json!({"kv": {"maxSize": "2Gi"}});
+    let explicit =
+        json!({"kv": {"maxSize": "2Gi"}, "injection": {"resources": {"requests": {"memory": "40Mi"}}}});
+    for (spec, platform, expected, warns) in [
+        (&json!({"kv": {}}), quota, ["32Mi", "128Mi"], false),
+        (&large, NATIVE, ["1024Mi", "2112Mi"], false),
+        (&large, quota, ["32Mi", "2112Mi"], true),
+        (&explicit, NATIVE, ["40Mi", "2112Mi"], false),
+        (&explicit, quota, ["40Mi", "2112Mi"], false),
+    ] {
+        let (memory, warnings) = sidecar_memory(&pod(&[]), spec, platform);
+        assert_eq!((memory, warnings.contains("memory request")), (json!(expected), warns), "{spec}");
+    }
+    let hash = |platform| {
+        let injected = inject_pod(&pod(&[]), &[policy("data", large.clone())], platform);
+        injected["metadata"]["annotations"][crds::names::annotations::SIDECAR_TEMPLATE_HASH].clone()
+    };
+    assert_eq!(hash(NATIVE), hash(quota), "pods with the smaller request should not be outdated");
+}
+
+#[test]
+fn sidecar_keeps_its_limit_within_a_larger_pod_level_limit() {
+    let platform = |limits: Value| {
+        let range = json!({"metadata": {"name": "a"}, "spec": {"limits": [limits]}});
+        PlatformInfo {
+            limit_range: LimitRange::parse(serde_json::from_value(range).unwrap()).unwrap(),
+            ..NATIVE
+        }
+    };
+    let with_min = platform(json!({"type": "Container", "min": {"memory": "8Mi"}}));
+    let with_ratio = platform(json!({"type": "Container", "maxLimitRequestRatio": {"memory": "4"}}));
+    let both = json!({"requests": {"memory": "1Gi"}, "limits": {"memory": "1Gi"}});
+    let explicit = json!({"injection": {"resources": {"limits": {"memory": "200Mi"}}}});
+    for (pod_level, spec, platform, expected, warns) in [
+        (&both, &json!({}), NATIVE, json!(["0", "128Mi"]), false),
+        (&both, &explicit, NATIVE, json!(["0", "200Mi"]), false),
+        (&both, &json!({"kv": {"maxSize": "2Gi"}}), NATIVE, json!([null, null]), false),
+        (&both, &json!({}), with_min, json!([null, null]), true),
+        (&both, &json!({}), with_ratio, json!([null, null]), true),
+        (&json!({"limits": {"memory": "1Gi"}}), &json!({}), NATIVE, json!([null, null]), true),
+        (&json!({"requests": {"memory": "1Gi"}}), &json!({}), NATIVE, json!([null, null]), false),
+    ] {
+        let (memory, warnings) =
+            sidecar_memory(&pod_with_resources(json!({}), pod_level.clone()), spec, platform);
+        assert_eq!((memory, warnings.contains("no memory limit")), (expected, warns), "{pod_level} {spec}");
+    }
+    let mut annotated = pod_with_resources(json!({}), both);
+    annotated["metadata"]["annotations"]["sidecar.io/memory-request"] = json!("32Mi");
+    assert_eq!(sidecar_memory(&annotated, &json!({}), with_min), (json!(["32Mi", "128Mi"]), String::new()));
+}
+
 #[test]
 fn cpu_quota_adds_cpu_limit() {
     let quota = PlatformInfo { needs_cpu_limit: true, ..NATIVE };
