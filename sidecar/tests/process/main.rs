@@ -4,6 +4,7 @@
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 mod admin;
+mod aging;
 mod app_probes;
 mod at_rest;
 mod balance;
