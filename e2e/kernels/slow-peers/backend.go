@@ -27,6 +27,8 @@ type backend struct {
 	uploads sync.Map
 	// The bytes that the senders have written, less those that the receivers have read.
 	inFlight atomic.Int64
+	// Closed when the idle senders continue.
+	wake chan struct{}
 }
 
 func newBackend(objectSize int) *backend {
@@ -35,7 +37,7 @@ func newBackend(objectSize int) *backend {
 	for i := range text {
 		text[i] = 'a' + byte(random.Uint64()%16)
 	}
-	return &backend{objectSize: objectSize, text: text}
+	return &backend{objectSize: objectSize, text: text, wake: make(chan struct{})}
 }
 
 func (b *backend) content(id, size int) []byte { return b.text[id%distinctObjects:][:size] }
@@ -54,6 +56,17 @@ func (b *backend) serveObject(w http.ResponseWriter, r *http.Request) {
 	id := r.PathValue("id")
 	body := b.newBody(b.content(int(number(id)), b.objectSize))
 	w.Header().Set("Content-Type", "application/octet-stream")
+	if r.URL.Query().Has("idle-after") {
+		w.Header().Set("Content-Length", strconv.Itoa(b.objectSize))
+		io.CopyN(w, body, number(r.URL.Query().Get("idle-after")))
+		http.NewResponseController(w).Flush()
+		select {
+		case <-b.wake:
+			io.Copy(w, body)
+		case <-r.Context().Done():
+		}
+		return
+	}
 	if r.URL.Query().Has("chunked") {
 		io.Copy(w, body)
 		return

@@ -27,9 +27,21 @@ const (
 	burst     load = "burst"     // They are all fast at the same time, and then stop.
 	staggered load = "staggered" // They are fast one after another, and then stop.
 	overload  load = "overload"  // Like paused, with overloadFactor times as many.
+	broadcast load = "broadcast" // They are idle, and then all get one message, which they read promptly.
+	waking    load = "waking"    // They are fast, then idle, and then all get data that they do not read.
 
-	overloadFactor = 10
+	overloadFactor  = 10
+	broadcastFactor = 12
+	broadcastKiB    = 64
+	wakingFactor    = 3
+	wakingFastKiB   = 256
 )
+
+// startsIdle tells whether the senders wait after the first bytes, until all of them continue together.
+func (l load) startsIdle() bool { return l == broadcast || l == waking }
+
+// exceedsLimit tells whether the sidecar may reject new work.
+func (l load) exceedsLimit() bool { return l == overload || l.startsIdle() }
 
 type layout string
 
@@ -103,6 +115,7 @@ var paths = []path{
 	{name: "mesh-http1", sidecars: mesh("Http"), routes: []route{http1Route}, localClients: true},
 	{name: "mesh-http2", sidecars: mesh("Http"), routes: []route{streamsRoute}, localClients: true},
 	{name: "mesh-opaque", sidecars: mesh("Opaque"), routes: []route{http1Route}, localClients: true},
+	{name: "mesh-tcp", sidecars: meshTCP, routes: []route{http1Route}, localClients: true},
 	{name: "disk-hit", sidecars: single(diskCache), routes: []route{hitRoute}},
 	{name: "disk-fill", sidecars: single(diskCache), routes: []route{fillRoute}},
 	{name: "bucket-hit", sidecars: single(bucketCache), routes: []route{hitRoute}},
@@ -122,7 +135,7 @@ var paths = []path{
 func allCases() (cases []testCase) {
 	for _, path := range paths {
 		for _, direction := range []direction{download, upload} {
-			for _, load := range []load{paused, slow, burst, staggered, overload} {
+			for _, load := range []load{paused, slow, burst, staggered, overload, broadcast, waking} {
 				for _, layout := range []layout{loopback, egress, ingress} {
 					cases = append(cases, testCase{path, direction, load, layout})
 				}
@@ -140,6 +153,9 @@ func (c testCase) isMeaningful() bool {
 		return c.load == paused || c.load == overload
 	}
 	return !slices.ContainsFunc(c.path.routes, func(r route) bool {
+		if c.load.startsIdle() {
+			return c.direction == upload || r.frozen || r.chunked || r.port == cachePort || r.port == storePort
+		}
 		if c.direction == download {
 			return r.frozen && c.load == slow
 		}

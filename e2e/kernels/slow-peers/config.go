@@ -50,6 +50,13 @@ func single(parts ...part) func(*testbed) []sidecarSpec {
 	}
 }
 
+// meshTCP tells the server's sidecar which Service it serves. It would otherwise detect HTTP on an opaque port.
+func meshTCP(b *testbed) []sidecarSpec {
+	specs := mesh("Opaque")(b)
+	specs[1].env = append(specs[1].env, fmt.Sprintf("SIDECAR_MESH_PORTS=%d=app:%d", backendPort, httpPort))
+	return specs
+}
+
 func mesh(protocol string) func(*testbed) []sidecarSpec {
 	return func(b *testbed) []sidecarSpec {
 		port := object{"port": httpPort, "protocol": protocol, "backends": addresses(b.backendAddress(backendPort))}

@@ -14,6 +14,12 @@ import (
 // More connections than an overloaded sidecar with two threads always admits.
 const recoveryConnections = 100
 
+// So few transfers at a time are not limited by the budget.
+const idleOpeningConcurrency = 40
+
+// By then, a sidecar no longer charges a connection for its buffers.
+const idleTime = 3 * time.Second
+
 // A caseRun applies a case's load to its testbed, and judges the outcome.
 type caseRun struct {
 	*testbed
@@ -43,6 +49,7 @@ func (r *caseRun) execute() error {
 		{"starting", r.start},
 		{"preparing", r.prepare},
 		{"opening the transfers", r.openTransfers},
+		{"waking", r.wakeTransfers},
 		{"holding", r.holdTransfers},
 		{"resuming", r.finishTransfers},
 		{"recovering", r.awaitRecovery},
@@ -97,6 +104,8 @@ func (r *caseRun) openTransfers() error {
 		concurrency = 1
 	case overload:
 		concurrency /= overloadFactor
+	case broadcast, waking:
+		concurrency = idleOpeningConcurrency
 	}
 	slots := make(chan struct{}, concurrency)
 	for id := range r.count {
@@ -117,6 +126,13 @@ func (r *caseRun) openTransfers() error {
 	return nil
 }
 
+func (r *caseRun) wakeTransfers() error {
+	if r.load.startsIdle() && sleep(r.ctx, idleTime) {
+		close(r.backend.wake)
+	}
+	return nil
+}
+
 func (r *caseRun) judgeTransfer(id int, t *transfer) {
 	defer t.settle()
 	defer t.abandon()
@@ -126,6 +142,8 @@ func (r *caseRun) judgeTransfer(id int, t *transfer) {
 	case t.ctx.Err() != nil:
 		// The transfer was abandoned, or the case has already failed.
 	case r.load == overload && !t.admitted.Load() && isRejection(err):
+		r.rejected.Add(1)
+	case r.load == waking && t.admitted.Load() && (isRejection(err) || strings.Contains(err.Error(), "stream error")):
 		r.rejected.Add(1)
 	default:
 		r.fail(fmt.Errorf("transfer %d on port %d (admitted: %t): %w", id, t.port, t.admitted.Load(), err))
@@ -145,7 +163,7 @@ func (r *caseRun) startProbes() {
 func (r *caseRun) probeAll() {
 	for _, e := range r.endpoints {
 		// A rejection may close the connection.
-		if r.load != overload || e.established.Err() == nil {
+		if !r.load.exceedsLimit() || e.established.Err() == nil {
 			r.probe(e, "an old", func() error { return e.requestSmall(e.established) })
 		}
 		r.probe(e, "a new", func() error { return e.requestSmallOnNew(1) })
@@ -154,7 +172,7 @@ func (r *caseRun) probeAll() {
 
 func (r *caseRun) probe(e *endpoint, age string, request func() error) {
 	start := time.Now()
-	if err := request(); err != nil && !(r.load == overload && isRejection(err)) {
+	if err := request(); err != nil && !(r.load.exceedsLimit() && isRejection(err)) {
 		r.fail(fmt.Errorf("a small request on %s connection to port %d: %w", age, e.port, err))
 	}
 	r.slowestProbe = max(r.slowestProbe, time.Since(start))
@@ -200,7 +218,7 @@ func (r *caseRun) finishTransfers() error {
 }
 
 func (r *caseRun) awaitRecovery() error {
-	if r.load == overload {
+	if r.load.exceedsLimit() {
 		start := time.Now()
 		for _, e := range r.endpoints {
 			if err := retry(r.ctx, r.timeout-time.Since(start), func() error { return e.requestSmallOnNew(recoveryConnections) }); err != nil {
@@ -221,7 +239,7 @@ func (r *caseRun) checkCounts() error {
 			return fmt.Errorf("no response had %q in Cache-Status", e.cacheStatus)
 		}
 	}
-	if r.load != overload {
+	if !r.load.exceedsLimit() {
 		return r.eachSidecar((*sidecar).checkNoRejections)
 	}
 	if r.count-int(r.rejected.Load()) < r.count/overloadFactor {
@@ -243,7 +261,7 @@ func (r *caseRun) summary() string {
 			parts = append(parts, fmt.Sprintf("%d with %s", e.matches.Load(), e.cacheStatus))
 		}
 	}
-	if r.load == overload && len(r.endpoints) > 0 {
+	if r.load.exceedsLimit() && len(r.endpoints) > 0 {
 		parts = append(parts, fmt.Sprintf("%d rejected", r.rejected.Load()))
 		if r.recovery > 0 {
 			parts = append(parts, fmt.Sprintf("recovered in %.1f s", r.recovery.Seconds()))

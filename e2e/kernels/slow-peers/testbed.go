@@ -34,12 +34,15 @@ type testbed struct {
 }
 
 func newTestbed(ctx context.Context, c testCase, o options) *testbed {
-	if c.load == overload {
-		o.count *= overloadFactor
-		o.bufferKiB /= 4
-	}
-	if c.load != burst && c.load != staggered {
+	switch c.load {
+	case paused, slow:
 		o.fastKiB = 0
+	case overload:
+		o.count, o.fastKiB, o.bufferKiB = o.count*overloadFactor, 0, o.bufferKiB/4
+	case broadcast:
+		o.count, o.fastKiB, o.sizeKiB = o.count*broadcastFactor, 0, broadcastKiB
+	case waking:
+		o.count, o.fastKiB = o.count*wakingFactor, wakingFastKiB
 	}
 	b := &testbed{testCase: c, options: o, backend: newBackend((o.fastKiB + o.sizeKiB) * kib)}
 	b.ctx, b.fail = context.WithCancelCause(ctx)

@@ -65,6 +65,9 @@ func (t *transfer) download(c *client) error {
 	if t.chunked {
 		target += "?chunked"
 	}
+	if t.bed.load.startsIdle() {
+		target += fmt.Sprint("?idle-after=", t.fastBytes())
+	}
 	response, err := c.get(t.ctx, target)
 	if err != nil {
 		return err
@@ -105,7 +108,9 @@ func (t *transfer) receive(body io.Reader) error {
 	if err != nil {
 		return err
 	}
-	<-t.pause.Done()
+	if t.bed.load != broadcast {
+		<-t.pause.Done()
+	}
 	if err := t.ctx.Err(); err != nil {
 		return err
 	}
