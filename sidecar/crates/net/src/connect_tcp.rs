@@ -4,7 +4,7 @@ use std::{
     cell::Cell,
     io,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::{Duration, Instant},
 };
 
@@ -12,13 +12,18 @@ use crds::{mesh::kernel::SocketPriority, units::Address};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{
-    AsyncTcpStream, HopChain, Keepalive, hop_chain::ConnectionSource, local_address::source_address_for,
-    memory::BUDGET, socket_buffers::limit_initial_receive_buffer,
+    AsyncTcpStream, HopChain, Keepalive,
+    hop_chain::ConnectionSource,
+    local_address::{pod_ip, source_address_for},
+    memory::{BUDGET, MAX_INITIAL_SIZE},
+    socket_buffers::{HeadStart, limit_initial_receive_buffer},
 };
 
 /// The kernel rules reset a connection as a caller if its ports collide with a real connection to that caller.
 const MAX_COLLISION_RETRIES: usize = 2;
 const ROUTE_CACHE_LIFETIME: Duration = Duration::from_secs(1);
+
+static POD_IP: LazyLock<Option<IpAddr>> = LazyLock::new(pod_ip);
 
 #[derive(Clone, Copy, Default)]
 pub struct TcpOptions<'a> {
@@ -47,7 +52,11 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
     let kind = Type::STREAM.nonblocking();
     let socket = Socket::new(Domain::for_address(ip), kind, Some(Protocol::TCP))?;
     socket.set_tcp_nodelay(true)?;
-    limit_initial_receive_buffer(&socket, BUDGET.initial_size());
+    let initial_size = BUDGET.initial_size();
+    let is_remote =
+        || !ip.ip().to_canonical().is_loopback() && options.as_caller.is_none() && Some(ip.ip()) != *POD_IP;
+    let head_start = HeadStart::reserve(&BUDGET, initial_size, is_remote);
+    limit_initial_receive_buffer(&socket, if head_start.is_some() { MAX_INITIAL_SIZE } else { initial_size });
     if options.delays_ack {
         socket.set_tcp_quickack(false)?;
     }
@@ -75,6 +84,9 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
         }
     };
     let connected = AsyncTcpStream::finish_connect(socket).await?;
+    if let Some(head_start) = head_start {
+        connected.set_head_start(head_start);
+    }
     if let Some(registration) = registration {
         registration.keep_registered();
     }

@@ -31,7 +31,7 @@ use tokio::io::{
 
 use super::{
     options,
-    socket_buffers::{GROWN_SOCKETS, SocketBuffers},
+    socket_buffers::{GROWN_SOCKETS, HeadStart, SocketBuffers},
 };
 
 /// A TCP connection registered with the runtime of its thread.
@@ -233,6 +233,10 @@ impl AsyncTcpStream {
 
     pub(crate) fn send_queue_probe(&self) -> SendQueueProbe {
         SendQueueProbe(Arc::downgrade(self.socket.get_ref()))
+    }
+
+    pub(crate) fn set_head_start(&self, head_start: HeadStart) {
+        self.buffers.set_head_start(self.socket.get_ref(), head_start);
     }
 
     /// Limits the bytes that wait in the kernel, and thereby the delay of the next write.

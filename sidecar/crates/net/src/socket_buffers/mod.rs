@@ -24,7 +24,7 @@ use sidecar_base::housekeeping::record_activity;
 
 pub(crate) use self::{
     grown::GROWN_SOCKETS,
-    receive::{limit_initial_receive_buffer, set_initial_receive_buffer},
+    receive::{HeadStart, limit_initial_receive_buffer, set_initial_receive_buffer},
 };
 use self::{grown::GrownSockets, receive::ReceiveBuffer, send::SendBuffer};
 use crate::memory::{self, MemoryLevel, OpenCount};
@@ -112,6 +112,14 @@ impl SocketBuffers {
         let count = write()?;
         self.sent.add(count);
         Ok(count)
+    }
+
+    /// Takes over the reservation with which the socket has connected.
+    pub(crate) fn set_head_start(self: &Arc<Self>, socket: &Arc<TcpStream>, head_start: HeadStart) {
+        self.resize(socket, &self.received, |sized, now, _| {
+            sized.receive = Some(ReceiveBuffer::with_head_start(socket, head_start, now)?);
+            Ok(0)
+        });
     }
 
     /// Limits the unsent bytes in the kernel further than the budget does, from the next write on.

@@ -17,7 +17,7 @@ use rustix::{
 };
 
 use crate::{
-    memory::{self, Budget, DemandMeter, MAX_INITIAL_SIZE, Reservation, is_nearby},
+    memory::{self, Budget, Demand, DemandMeter, MAX_INITIAL_SIZE, Reservation, is_nearby},
     options::{self, SocketBuffer},
 };
 
@@ -41,6 +41,13 @@ pub(super) struct ReceiveBuffer {
     shrink: Option<PendingShrink>,
     round_trip: Duration,
     meter: DemandMeter,
+    reservation: Reservation,
+}
+
+/// Lets a connection start with the kernel's default buffer although many sockets are open. A smaller one costs a
+/// distant peer several round trips.
+pub(crate) struct HeadStart {
+    initial_size: usize,
     reservation: Reservation,
 }
 
@@ -78,7 +85,36 @@ pub(crate) fn set_initial_receive_buffer(socket: impl AsFd, size: usize) {
     }
 }
 
+impl HeadStart {
+    /// Returns `None` if the socket does not need one, or the budget cannot spare it.
+    pub(crate) fn reserve(
+        budget: &'static Budget,
+        initial_size: usize,
+        is_remote: impl FnOnce() -> bool,
+    ) -> Option<Self> {
+        if initial_size >= MAX_INITIAL_SIZE || !is_remote() {
+            return None;
+        }
+        let mut reservation = budget.reservation();
+        let size = reservation.allowance(Demand { needed: 0, preferred: MAX_INITIAL_SIZE }, initial_size);
+        (size == MAX_INITIAL_SIZE).then(|| {
+            reservation.set(size - initial_size);
+            Self { initial_size, reservation }
+        })
+    }
+}
+
 impl ReceiveBuffer {
+    pub(super) fn with_head_start(
+        socket: &TcpStream,
+        head_start: HeadStart,
+        now: Instant,
+    ) -> io::Result<Self> {
+        let HeadStart { initial_size, reservation } = head_start;
+        let buffer = Self::new(socket, reservation.budget(), now)?;
+        Ok(Self { initial_size, reservation, ..buffer })
+    }
+
     pub(super) fn new(socket: &TcpStream, budget: &'static Budget, now: Instant) -> io::Result<Self> {
         let round_trip = options::tcp_times(socket)?.min_round_trip;
         let current = socket_recv_buffer_size(socket)?;

@@ -9,7 +9,7 @@ use rustix::{io::ioctl_fionread, net::sockopt::socket_recv_buffer_size};
 
 use super::*;
 use crate::{
-    memory::{Budget, IDLE_PERIOD, MAX_INITIAL_SIZE},
+    memory::{Budget, IDLE_PERIOD, MAX_INITIAL_SIZE, MIN_INITIAL_SIZE},
     options,
 };
 
@@ -106,6 +106,23 @@ fn large_idle_buffers_stay_within_capacity() {
     let large: Vec<_> = pairs.iter().map(Pair::size).filter(|size| *size > MAX_INITIAL_SIZE).collect();
     assert!(!large.is_empty() && large.iter().sum::<usize>() <= BUDGET.capacity(), "{large:?}");
     assert_eq!(BUDGET.reserved(), 0);
+}
+
+#[test]
+fn head_start_lapses_and_is_given_up_while_memory_is_short() {
+    static BUDGET: Budget = Budget::new(128 * MIB);
+    static GROWN: GrownSockets = GrownSockets::new(&BUDGET);
+    let reserve = || HeadStart::reserve(&BUDGET, MIN_INITIAL_SIZE, || true);
+    let burst: Vec<_> = (0..2000).map_while(|_| reserve()).collect();
+    assert!(burst.len() > 100 && BUDGET.reserved() < BUDGET.capacity() / 2, "{}", burst.len());
+    drop(burst);
+    let pair = Pair::new(&GROWN, MAX_INITIAL_SIZE);
+    pair.buffers.set_head_start(&pair.socket, reserve().unwrap());
+    assert!(BUDGET.reserved() > 0);
+    for (level, size) in [(MemoryLevel::Normal, MAX_INITIAL_SIZE), (MemoryLevel::High, MIN_INITIAL_SIZE)] {
+        sweep_later(&GROWN, level);
+        assert_eq!((BUDGET.reserved(), pair.size()), (0, size));
+    }
 }
 
 #[test]
