@@ -143,15 +143,16 @@ impl<'a> PartRelay<'a> {
                     return Poll::Ready(result);
                 }
                 let mut plan = plan.borrow_mut();
-                while let Poll::Ready(Some((id, permit, answer))) = requests.poll_next_unpin(context) {
-                    plan.finish_shortcut(id, permit, answer);
+                while let Poll::Ready(Some((shortcut, answer))) = requests.poll_next_unpin(context) {
+                    plan.finish_shortcut(shortcut, answer);
                 }
                 plan.poll_downloads(context);
                 let Some(shortcuts) = plan.review(upstream) else { return Poll::Pending };
-                for (id, range, permit) in shortcuts {
+                for shortcut in shortcuts {
                     let resume = plan.resume.clone();
                     requests.push(Box::pin(async move {
-                        (id, permit, background.request_part(&resume, &range).await)
+                        let answer = background.request_part(&resume, &shortcut.range).await;
+                        (shortcut, answer)
                     }));
                 }
             }

@@ -79,6 +79,13 @@ pub(crate) enum Pause {
     NextStripes(Box<dyn NextStripes>),
 }
 
+pub(crate) struct ShortcutRequest {
+    id: ResponseId,
+    pub(crate) range: Range<u64>,
+    /// Held by a block until its response ends.
+    permit: Option<OwnedSemaphorePermit>,
+}
+
 pub(crate) struct BodyPlan {
     pub(crate) resume: ResumePlan,
     pub(crate) planner: ReadPlanner,
@@ -226,12 +233,9 @@ impl BodyPlan {
             .is_none_or(|bytes| bytes >= REVIEW_INTERVAL_BYTES && self.planner.is_reading_ahead())
     }
 
-    /// Closes the responses that are no longer needed, and returns the requests to send, each with its permit.
-    /// Returns `None` if nothing has changed enough for that.
-    pub(crate) fn review(
-        &mut self,
-        upstream: &Upstream,
-    ) -> Option<Vec<(ResponseId, Range<u64>, Option<OwnedSemaphorePermit>)>> {
+    /// Closes the responses that are no longer needed, and returns the requests to send. Returns `None` if nothing has
+    /// changed enough for that.
+    pub(crate) fn review(&mut self, upstream: &Upstream) -> Option<Vec<ShortcutRequest>> {
         if !self.is_review_due() {
             return None;
         }
@@ -249,7 +253,7 @@ impl BodyPlan {
                     }
                 }
             };
-            requests.push((self.planner.record_request(range.clone()), range, permit));
+            requests.push(ShortcutRequest { id: self.planner.record_request(range.clone()), range, permit });
         }
         Some(requests)
     }
@@ -263,8 +267,7 @@ impl BodyPlan {
     /// Applies the answer to a request that [`Self::review`] has returned.
     pub(crate) fn finish_shortcut(
         &mut self,
-        id: ResponseId,
-        permit: Option<OwnedSemaphorePermit>,
+        ShortcutRequest { id, permit, .. }: ShortcutRequest,
         answer: Result<(OpenResponse, ResponseHead), PartError>,
     ) {
         match answer {
