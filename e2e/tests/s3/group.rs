@@ -263,6 +263,26 @@ async fn group_authorizes_read_once() -> Result<()> {
 }
 
 #[tokio::test]
+async fn warm_read_outlasts_overwrite_of_its_stripes() -> Result<()> {
+    // Larger than the socket buffers, so that the last stripes are requested after the overwrite.
+    const LENGTH: usize = 48 * MIB;
+    const READER: usize = 3;
+    let mut group = Group::new("group-reserved", 3, 1, LENGTH).await?;
+    group.reads_whole_objects = true;
+    group.start_members(3, &json!({"timeout": LONG_TIMEOUT, "local": {"capacity": "63Mi"}}));
+    group.start_members(1, &json!({"timeout": LONG_TIMEOUT, "local": {"capacity": 0}}));
+    for _ in 0..2 {
+        group.read(READER, 0, 0..LENGTH).await?;
+    }
+    let started = group.members[READER].1.get_object().bucket(BUCKET).key("0").send().await?;
+    for (_, member) in &group.members[..READER] {
+        member.put_object().bucket(BUCKET).key("0").send().await?;
+    }
+    ensure!(started.body.collect().await?.into_bytes() == group.content[..LENGTH]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn open_range_finds_stripes_of_whole_read() -> Result<()> {
     const LENGTH: usize = 16 * MIB;
     const READER: usize = 4;

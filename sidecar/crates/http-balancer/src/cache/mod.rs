@@ -55,7 +55,7 @@ pub use self::storage::CacheRegistry;
 use self::{
     collapse::PendingMisses,
     grants::Grants,
-    group::AuthorizedReads,
+    group::{AuthorizedReads, ReservedStripes},
     hit_rate::{CacheTotals, HitRateMonitor, MissCounters},
     immutable::ImmutablePaths,
     parts::KnownParts,
@@ -91,6 +91,7 @@ pub(super) struct HttpCacheLayer {
     pending_misses: PendingMisses,
     parts: KnownParts,
     authorized_reads: AuthorizedReads,
+    reserved_stripes: ReservedStripes,
     log_throttle: LogThrottle,
     /// One for each cause, so that a frequent one hides no other.
     abort_log_throttles: [LogThrottle; AbortCause::ALL.len()],
@@ -137,6 +138,7 @@ impl HttpCacheLayer {
             pending_misses: PendingMisses::new(),
             parts: KnownParts::new(),
             authorized_reads: AuthorizedReads::new(),
+            reserved_stripes: ReservedStripes::default(),
             abort_log_throttles: Default::default(),
             log_throttle: LogThrottle::default(),
             fill_key,

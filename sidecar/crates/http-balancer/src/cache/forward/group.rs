@@ -11,7 +11,7 @@ use super::{
     CacheForwarder,
     remote_spans::RemoteSpans,
     remote_stripes::{GroupRead, RemoteStripes, member_response},
-    serve::ServeReason,
+    serve::{PendingRead, ServeReason},
 };
 use crate::{
     cache::{
@@ -68,6 +68,7 @@ impl CacheForwarder<'_> {
         GroupRead {
             client: Rc::clone(client),
             key: self.primary_key,
+            id: self.striped_read.map(|read| read.id),
             header_lines: lines.into_iter().flatten().collect(),
         }
     }
@@ -199,17 +200,23 @@ impl CacheForwarder<'_> {
         }
     }
 
+    fn take_reserved_stripe(&self, read: StripedRead) -> Option<PendingRead> {
+        let range = RequestedRange::parse(self.request().fields.get("range")?)?.resolve(u64::MAX)?;
+        let stripe = self.cache.reserved_stripes.take(read.id, range)?;
+        let answer =
+            self.evaluate(&stripe.record).filter(|_| stripe.record.object.key() == self.primary_key)?;
+        Some(PendingRead { record: stripe.record, answer, body: stripe.body })
+    }
+
     /// Serves a further stripe of a read that the origin has authorized.
     pub(super) async fn serve_next_stripe(&mut self, read: StripedRead) -> Option<UpstreamExchange> {
-        let record = self.select_record()?;
         let authorized = self.cache.authorized_reads.find(read.id, self.primary_key)?;
-        record
-            .version
-            .etag
-            .as_deref()
-            .filter(|etag| record.version.is_strong && EtagDigest::new(etag) == authorized)?;
-        let pending =
-            self.start_read(&record, ReadMode::Confirmed).or_else(|| self.start_prefix_read(&record))?;
+        let pending = self.take_reserved_stripe(read).or_else(|| {
+            let record = self.select_record()?;
+            self.start_read(&record, ReadMode::Confirmed).or_else(|| self.start_prefix_read(&record))
+        })?;
+        let version = &pending.record.version;
+        version.etag.as_deref().filter(|etag| version.is_strong && EtagDigest::new(etag) == authorized)?;
         self.serve(pending, ServeReason::Granted { age: Duration::ZERO, headers: &HeaderFields::default() })
             .await
     }

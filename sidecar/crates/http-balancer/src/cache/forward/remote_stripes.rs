@@ -15,7 +15,7 @@ use crate::{
         group::{EtagDigest, GROUP_HEADER, GroupClient, Lookup, Member, MemberResponse},
         request::RequestedRange,
         stripes::{
-            PAUSE_HEADER, PROGRESS_HEADER, STRIPE_HEADER, parse_offset, pause_header_line,
+            PAUSE_HEADER, PROGRESS_HEADER, ReadId, STRIPE_HEADER, parse_offset, pause_header_line,
             voucher_header_line,
         },
     },
@@ -34,6 +34,7 @@ const MAX_CONCURRENT_LOOKUPS: usize = 8;
 pub(super) struct GroupRead {
     pub(super) client: Rc<GroupClient>,
     pub(super) key: CacheKey,
+    pub(super) id: Option<ReadId>,
     pub(super) header_lines: String,
 }
 
@@ -154,11 +155,11 @@ impl RemoteStripes {
         start..resume.range.end.min(start.saturating_add(self.stripe_bytes))
     }
 
-    /// Returns the member for a stripe, and whether it has stored all of that.
+    /// Returns the member for a stripe, and whether it has stored all of that. If so, it reserves the stripe.
     async fn find_owner(&self, start: u64, resume: &ResumePlan) -> Option<(Arc<Member>, bool)> {
         let range = RequestedRange::FirstToLast(start, Some(self.stripe_at(start, resume).end - 1));
-        let (member, complete) =
-            self.read.client.find_holder(Lookup::new(self.read.key, range), self.stripe_bytes).await?;
+        let lookup = Lookup { key: self.read.key, range, read: self.read.id };
+        let (member, complete) = self.read.client.find_holder(lookup, self.stripe_bytes).await?;
         Some((member, complete == Some(EtagDigest::new(resume.etag()))))
     }
 

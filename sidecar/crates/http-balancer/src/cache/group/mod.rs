@@ -6,6 +6,7 @@ mod authorized_reads;
 mod client;
 mod members;
 mod protocol;
+mod reserved_stripes;
 mod tls;
 
 use std::{
@@ -27,6 +28,7 @@ pub(super) use self::{
     client::MemberResponse,
     members::Member,
     protocol::{EtagDigest, GROUP_HEADER, MAX_AGE_HEADER},
+    reserved_stripes::ReservedStripes,
 };
 pub(crate) use self::{
     client::GroupClient,
@@ -35,7 +37,8 @@ pub(crate) use self::{
 use self::{members::MemberList, protocol::GroupId, tls::GroupTls};
 use super::{
     CacheRequest, HttpCacheLayer, degraded,
-    request::CacheAction,
+    request::{CacheAction, RequestedRange},
+    storage::ReadMode,
     stripes::{self, PAUSE_HEADER, ReadId, StripedRead, parse_header},
 };
 use crate::{context::RequestContext, upstream::read::SpanKind};
@@ -100,9 +103,17 @@ impl CacheGroup {
     }
 
     /// Returns whether this sidecar has the bytes or is downloading them, or whether it can vouch for a read.
-    pub(crate) async fn answer(&self, Lookup { key, range, read }: Lookup) -> Reply {
-        if let Some(id) = read {
+    pub(crate) async fn answer(&self, lookup: Lookup) -> Reply {
+        let Lookup { key, range, read } = lookup;
+        if let Some(id) = read.filter(|_| lookup.asks_for_authorization()) {
             return self.cache.authorized_reads.find(id, key).map_or(Reply::NotHeld, Reply::Authorized);
+        }
+        let reserved = &self.cache.reserved_stripes;
+        reserved.release_expired();
+        if let (Some(id), RequestedRange::FirstToLast(first, Some(last))) = (read, range)
+            && let Some(record) = reserved.find(id, first..last.saturating_add(1))
+        {
+            return Reply::Held(record.version.etag.as_deref().map(EtagDigest::new));
         }
         let storage = &self.cache.storage;
         if !storage.has_working_disk() {
@@ -115,7 +126,13 @@ impl CacheGroup {
             let range = range.resolve(record.version.size)?;
             let start = range.start..range.end.min(range.start + self.stripe_bytes() / HELD_STRIPE_DIVISOR);
             storage.cached_prefix(&record, &start, SpanKind::Shared).filter(|cached| *cached == start)?;
-            let is_complete = storage.cached_prefix(&record, &range, SpanKind::Stored) == Some(range);
+            let is_complete =
+                storage.cached_prefix(&record, &range, SpanKind::Stored).as_ref() == Some(&range);
+            if let Some(id) = read.filter(|_| is_complete)
+                && let Some(body) = storage.start_read(&record, range, ReadMode::WithoutLookup, true)
+            {
+                reserved.reserve(id, Arc::clone(&record), body, self.max_fill_bytes());
+            }
             Some(record.version.etag.as_deref().filter(|_| is_complete).map(EtagDigest::new))
         });
         match held {

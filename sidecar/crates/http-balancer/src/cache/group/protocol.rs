@@ -47,7 +47,8 @@ pub(crate) struct GroupId {
 pub(crate) struct Lookup {
     pub(in crate::cache) key: CacheKey,
     pub(in crate::cache) range: RequestedRange,
-    /// If set, it asks instead whether the origin has authorized this read.
+    /// The read for which the member should reserve the range. Without a range, the lookup asks instead whether the
+    /// origin has authorized this read.
     pub(in crate::cache) read: Option<ReadId>,
 }
 
@@ -138,7 +139,7 @@ impl Lookup {
     }
 
     pub(crate) fn asks_for_authorization(self) -> bool {
-        self.read.is_some()
+        self.read.is_some() && self.range == RequestedRange::Full
     }
 
     pub(super) fn serialize(self, group: &GroupId) -> String {
