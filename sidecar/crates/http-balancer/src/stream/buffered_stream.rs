@@ -91,17 +91,22 @@ impl BufferedStream {
 
     /// Makes the stream deliver the next `length` bytes only, and verify the MD5 digest that follows them.
     pub(crate) fn start_appended_md5(&mut self, length: u64) {
-        let source = std::mem::replace(self, Self::from_cached_body(CachedBodyStream::Buffered(None)));
-        *self = Self::new(Transport::AppendedMd5(Box::new(AppendedMd5Body::new(source, length))));
+        let body = AppendedMd5Body::new(self.take_transport(), self.input.take(), length);
+        self.transport = Transport::AppendedMd5(Box::new(body));
     }
 
     /// Undoes [`Self::start_appended_md5`], if it was called, after the whole body has been read.
     #[inline]
     pub(crate) fn end_appended_md5(&mut self) {
-        if let Transport::AppendedMd5(body) = &mut self.transport {
-            *self =
-                std::mem::replace(&mut body.source, Self::from_cached_body(CachedBodyStream::Buffered(None)));
+        if matches!(self.transport, Transport::AppendedMd5(_))
+            && let Transport::AppendedMd5(body) = self.take_transport()
+        {
+            (self.transport, self.input) = body.into_parts();
         }
+    }
+
+    fn take_transport(&mut self) -> Transport {
+        std::mem::replace(&mut self.transport, Transport::Cached(Box::new(CachedBodyStream::Buffered(None))))
     }
 
     /// Returns the input that has not been consumed yet.

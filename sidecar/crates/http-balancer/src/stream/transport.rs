@@ -31,7 +31,7 @@ pub(crate) enum Transport {
     /// A body from the cache.
     Cached(Box<CachedBodyStream>),
     /// A backend's connection, while its body has an appended checksum.
-    AppendedMd5(Box<AppendedMd5Body>),
+    AppendedMd5(Box<AppendedMd5Body<Self>>),
     /// A mirrored request, whose response is discarded.
     Mirrored(Box<MirroredBody>),
 }

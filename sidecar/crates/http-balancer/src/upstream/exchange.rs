@@ -1,6 +1,7 @@
 //! An in-flight request: the resources that it holds, and the metrics and outcome recorded when it ends.
 
 use std::{
+    any::Any,
     fmt,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
@@ -15,7 +16,6 @@ use super::{
     grpc_call::{ClientDeadline, GrpcCallGuard},
     pinned::PinnedConnection,
     pool::{ConnectionPool, UpstreamConnection},
-    read::BodyPlan,
 };
 use crate::{
     metrics::{BackendCounters, CacheCounters},
@@ -29,7 +29,13 @@ pub(crate) struct UpstreamExchange {
     /// Receives a copy of the response body.
     body_tap: Option<Box<dyn BodyTap>>,
     /// If set, the body consists of these parts instead of coming from `connection`.
-    plan: Option<Box<BodyPlan>>,
+    plan: Option<Box<dyn PlannedBody>>,
+}
+
+/// A body from several sources, which are exchanges themselves.
+pub(crate) trait PlannedBody: Any {
+    /// Returns when the oldest open response was requested from a backend.
+    fn sent_at(&self) -> Option<Instant>;
 }
 
 enum ResponseSource {
@@ -75,7 +81,7 @@ impl UpstreamExchange {
     }
 
     /// Creates an exchange whose response body is only partly cached.
-    pub(crate) fn from_plan(plan: BodyPlan, counters: &Arc<CacheCounters>) -> Self {
+    pub(crate) fn from_plan(plan: impl PlannedBody, counters: &Arc<CacheCounters>) -> Self {
         Self { plan: Some(Box::new(plan)), ..Self::from_cache(CachedBodyStream::Buffered(None), counters) }
     }
 
@@ -90,12 +96,12 @@ impl UpstreamExchange {
         cache.poll_hung(context, received)
     }
 
-    pub(crate) fn plan_mut(&mut self) -> Option<&mut BodyPlan> {
-        self.plan.as_deref_mut()
+    pub(crate) fn plan_mut<P: PlannedBody>(&mut self) -> Option<&mut P> {
+        (self.plan.as_deref_mut()? as &mut dyn Any).downcast_mut()
     }
 
-    pub(crate) fn take_plan(&mut self) -> Option<Box<BodyPlan>> {
-        self.plan.take()
+    pub(crate) fn take_plan<P: PlannedBody>(&mut self) -> Option<Box<P>> {
+        (self.plan.take()? as Box<dyn Any>).downcast().ok()
     }
 
     /// Also writes the response body to `copy`, to fill the cache.

@@ -144,7 +144,7 @@ impl CacheForwarder<'_> {
     pub(super) fn record_authorized_read(&self, read: StripedRead, exchange: &mut UpstreamExchange) {
         let request = self.request();
         let is_split = request.fields.get(STRIPE_HEADER).is_some()
-            || exchange.plan_mut().is_some_and(|plan| plan.has_boundary());
+            || exchange.plan_mut::<BodyPlan>().is_some_and(|plan| plan.has_boundary());
         // A presigned URL may have been issued for one range only.
         let is_limited = key::is_presigned(request) && request.signature().covers(b"range");
         if is_split

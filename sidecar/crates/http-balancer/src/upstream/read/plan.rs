@@ -23,7 +23,7 @@ use super::{
 use crate::{
     metrics::AbortCause,
     stream::{BodyTap, PumpError},
-    upstream::{ForwardError, Upstream, UpstreamExchange},
+    upstream::{ForwardError, Upstream, UpstreamExchange, exchange::PlannedBody},
 };
 
 /// While downloads run ahead, the planner is consulted after every so many bytes.
@@ -124,11 +124,6 @@ impl BodyPlan {
     /// Returns `true` if the body [pauses](Pause) before its end.
     pub(crate) fn has_boundary(&self) -> bool {
         self.planner.boundary < self.resume.range.end
-    }
-
-    /// Returns when the oldest open response was requested from a backend.
-    pub(crate) fn sent_at(&self) -> Option<Instant> {
-        self.responses.iter().find_map(|(_, response)| response.exchange.sent_at())
     }
 
     pub(crate) fn add_response(&mut self, response: OpenResponse) {
@@ -352,6 +347,12 @@ impl BodyPlan {
                 response.close();
             });
         }
+    }
+}
+
+impl PlannedBody for BodyPlan {
+    fn sent_at(&self) -> Option<Instant> {
+        self.responses.iter().find_map(|(_, response)| response.exchange.sent_at())
     }
 }
 
