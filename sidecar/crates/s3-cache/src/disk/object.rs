@@ -204,9 +204,9 @@ impl DiskObject {
             if start < end {
                 return Some(start..end);
             }
-            let next_extent = state.extents_from(start).first().map(|extent| extent.span.start);
+            let next_extents = state.extents_from(start).iter().take(2).map(|extent| extent.span.start);
             let fills = state.fills.iter().map(|fill| fill.written.load(Relaxed));
-            start = fills.chain(next_extent).filter(|next| *next > start).min()?;
+            start = fills.chain(next_extents).filter(|next| *next > start).min()?;
         }
         None
     }
@@ -362,7 +362,11 @@ impl ObjectState {
 
     /// Returns how far the extent or fill that has the byte at `offset` can be read.
     fn available_end(&self, offset: u64, view: FillView) -> Option<u64> {
-        let extent = self.extents_from(offset).first().filter(|extent| extent.span.start <= offset);
+        // An evicted segment keeps its extents for a moment, but can no longer be pinned.
+        let extent = self
+            .extents_from(offset)
+            .first()
+            .filter(|extent| extent.span.start <= offset && !extent.segment.is_evicted());
         let is_followed = |fill: &FillProgress| {
             view.follows_fills
                 && (fill.can_be_followed(offset, offset)

@@ -167,6 +167,10 @@ impl Segment {
         Some(SegmentPin(Arc::clone(self)))
     }
 
+    pub(super) fn is_evicted(&self) -> bool {
+        self.pin_count.load(SeqCst) == EVICTED
+    }
+
     /// Prevents further pins. Returns `false` if a read needs the segment.
     pub(super) fn try_begin_eviction(&self) -> bool {
         self.pin_count.compare_exchange(0, EVICTED, SeqCst, SeqCst).is_ok()

@@ -49,3 +49,14 @@ async fn fill_knows_whether_it_is_followed() {
     drop(other);
     assert!(!fill.is_followed());
 }
+
+#[tokio::test]
+async fn lease_does_not_count_on_segment_that_is_being_evicted() {
+    let directory = tempfile::tempdir().unwrap();
+    let cache = open(directory.path(), "4Mi").await;
+    cache.start_fill(KEY, &version(), true, 0..4).unwrap().push(b"body");
+    cache.flush().await;
+    let object = cache.lookup(&KEY).unwrap();
+    assert!(object.extent_at(0).unwrap().segment.try_begin_eviction());
+    assert_eq!(cache.lease(object, 0..4).find_span(0..4, false), None);
+}
