@@ -83,6 +83,7 @@ impl DiskFill {
                 || !progress.is_shareable.load(Relaxed)
                 || !store.can_keep_unread_bytes()
             {
+                self.stop();
                 return Poll::Ready(0);
             }
             if !store.is_behind()
@@ -163,6 +164,14 @@ impl DiskFill {
         self.is_finished = true;
     }
 
+    /// Tells the waiting reads that no more bytes arrive for now.
+    fn stop(&mut self) {
+        self.send_chunk();
+        if !self.progress().is_stopped.swap(true, Relaxed) {
+            self.registration.object.fill_progressed.notify_waiters();
+        }
+    }
+
     fn skip(&mut self, count: usize) {
         self.registration.progress.is_shareable.store(false, Relaxed);
         self.has_skipped_bytes = true;
@@ -173,6 +182,7 @@ impl DiskFill {
         self.offset += count as u64;
         self.registration.progress.received.store(self.offset, Relaxed);
         self.registration.progress.is_client_stalled.store(false, Relaxed);
+        self.registration.progress.is_stopped.store(false, Relaxed);
     }
 
     /// Queues the current chunk, unless its bytes are already stored.

@@ -80,6 +80,8 @@ pub(super) struct FillProgress {
     pub(super) is_shareable: AtomicBool,
     /// Set once a read has timed out on the fill. Only a read without an alternative then follows it.
     pub(super) is_slow: AtomicBool,
+    /// Set while the response is left unread, because the disk cannot keep more of it.
+    pub(super) is_stopped: AtomicBool,
     /// Set by a waiting read, so that the fill does not hold bytes back.
     pub(super) has_waiter: AtomicBool,
     /// Whether the fill's own client has stopped reading.
@@ -253,6 +255,7 @@ impl DiskObject {
             written: AtomicU64::new(range.start),
             is_shareable: AtomicBool::new(true),
             is_slow: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
             has_waiter: AtomicBool::new(false),
             is_client_stalled: AtomicBool::new(false),
             demand: AtomicWaker::new(),

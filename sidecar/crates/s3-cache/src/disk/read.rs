@@ -52,6 +52,8 @@ pub struct DiskRead {
     stall_time: Duration,
     /// Whether the read relies on bytes that were not stored when it started.
     needs_fill: bool,
+    /// Whether the read has no other source, and so waits for a fill that has stopped.
+    is_patient: bool,
     is_following_fill: bool,
     is_own_download: bool,
 }
@@ -104,6 +106,7 @@ impl DiskRead {
             started_at_ms: store.now_ms(),
             stall_time: Duration::ZERO,
             needs_fill: false,
+            is_patient,
             is_following_fill: false,
             is_own_download: false,
         }
@@ -255,8 +258,15 @@ impl DiskRead {
                 None => {
                     let limit = self.fill_wait_limit(now_ms);
                     self.is_following_fill = true;
-                    self.pending =
-                        Some(wait_for_fill(Arc::clone(&self.object), self.remaining.start, limit).boxed());
+                    let store = Arc::clone(&self.store);
+                    let wait = wait_for_fill(
+                        store,
+                        Arc::clone(&self.object),
+                        self.remaining.start,
+                        limit,
+                        self.is_patient,
+                    );
+                    self.pending = Some(wait.boxed());
                 }
             }
         }
@@ -386,18 +396,29 @@ fn discard_damaged(
 
 /// Waits until the fill that will store the byte at `offset` makes progress.
 async fn wait_for_fill(
+    store: Arc<DiskStore>,
     object: Arc<DiskObject>,
     offset: u64,
     limit: Duration,
+    is_patient: bool,
 ) -> Result<WaitOutcome, StoreError> {
     let mut progressed = pin!(object.fill_progressed.notified());
     progressed.as_mut().enable();
-    // Look for the fill first, because it adds the extent before it moves on.
+    // Look for the fill and its queued bytes first, because it adds the extent before it moves on.
     let fill = object.fill_covering(offset);
+    let is_stopped = fill.as_ref().is_some_and(|fill| {
+        fill.is_stopped.load(Relaxed)
+            && (offset >= fill.received.load(Relaxed) || store.queued_bytes.load(Relaxed) == 0)
+    });
     if object.extent_at(offset).is_some() {
         return Ok(WaitOutcome::FillProgressed { stall_time: Duration::ZERO });
     }
     let fill = fill.ok_or(StoreError::Missing)?;
+    // Its client may in turn be waiting for a fill of this read.
+    if is_stopped && !is_patient {
+        fill.is_slow.store(true, Relaxed);
+        return Err(StoreError::Missing);
+    }
     fill.has_waiter.store(true, Relaxed);
     fill.demand.wake();
     // A leased fill does not wait for its client while another read waits for it.

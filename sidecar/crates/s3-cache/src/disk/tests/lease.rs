@@ -60,3 +60,18 @@ async fn lease_does_not_count_on_segment_that_is_being_evicted() {
     assert!(object.extent_at(0).unwrap().segment.try_begin_eviction());
     assert_eq!(cache.lease(object, 0..4).find_span(0..4, false), None);
 }
+
+#[tokio::test]
+async fn follower_does_not_wait_for_fill_without_room() {
+    let directory = tempfile::tempdir().unwrap();
+    let cache = open(directory.path(), "4Mi").await;
+    let mut fill = cache.start_fill(KEY, &version(), true, 0..4).unwrap();
+    let object = cache.lookup(&KEY).unwrap();
+    let mut lease = cache.lease(Arc::clone(&object), 0..4);
+    lease.advance(0, 2 << 20);
+    let mut read = cache.read(object, 0..4, true).unwrap();
+    let mut buffer = [0; 4];
+    let stopping = std::future::poll_fn(|context| fill.poll_capacity(context));
+    let (result, capacity) = tokio::join!(biased; read.read_all(&mut buffer), stopping);
+    assert!(matches!((result, capacity), (Err(StoreError::Missing), 0)));
+}
