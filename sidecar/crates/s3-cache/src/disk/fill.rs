@@ -185,15 +185,17 @@ impl DiskFill {
         self.registration.progress.is_stopped.store(false, Relaxed);
     }
 
-    /// Queues the current chunk, unless its bytes are already stored.
+    /// Queues the current chunk, without its bytes if they are already stored.
     fn send_chunk(&mut self) {
         let object = &self.registration.object;
-        let Some(chunk) = self.chunk.take().filter(|chunk| !chunk.bytes.is_empty()) else { return };
-        if object.first_gap(chunk.range()).is_none() {
-            // A read that waits for later bytes must see that the fill is advancing.
-            return object.fill_progressed.notify_waiters();
+        let Some(mut chunk) = self.chunk.take().filter(|chunk| !chunk.bytes.is_empty()) else { return };
+        if object.first_gap(chunk.range()).is_some() {
+            self.has_queued_chunk = true;
+        } else {
+            // The writer must still record the progress. Reads would otherwise wait for these bytes if they get lost.
+            chunk.start = chunk.range().end;
+            chunk.bytes = Vec::new();
         }
-        self.has_queued_chunk = true;
         self.registration.store.queued_bytes.fetch_add(chunk.bytes.len() as u64, Relaxed);
         // Sending fails only if the writer has panicked, which the hang detection reports.
         let _ = self.commands.send(Command::Write(chunk));

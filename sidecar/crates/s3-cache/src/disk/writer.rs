@@ -65,7 +65,7 @@ pub(super) enum Command {
 pub(super) struct Chunk {
     registration: Arc<FillRegistration>,
     /// Offset within the object.
-    start: u64,
+    pub(super) start: u64,
     pub(super) bytes: Vec<u8>,
     pub(super) max_len: usize,
 }

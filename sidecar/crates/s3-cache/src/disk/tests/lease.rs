@@ -75,3 +75,19 @@ async fn follower_does_not_wait_for_fill_without_room() {
     let (result, capacity) = tokio::join!(biased; read.read_all(&mut buffer), stopping);
     assert!(matches!((result, capacity), (Err(StoreError::Missing), 0)));
 }
+
+#[tokio::test]
+async fn lease_does_not_count_on_duplicate_bytes_that_were_lost() {
+    let directory = tempfile::tempdir().unwrap();
+    let cache = open(directory.path(), "4Mi").await;
+    cache.start_fill(KEY, &version(), true, 0..2).unwrap().push(b"bo");
+    cache.flush().await;
+    let object = cache.lookup(&KEY).unwrap();
+    let lease = cache.lease(Arc::clone(&object), 0..4);
+    let mut fill = cache.start_leased_fill(&lease, 0..4).unwrap();
+    fill.push(b"bo");
+    fill.flush();
+    cache.flush().await;
+    object.remove_extents_in(&object.extent_at(0).unwrap().segment);
+    assert_eq!(lease.find_span(0..4, false), None);
+}
