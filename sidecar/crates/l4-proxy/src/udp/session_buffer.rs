@@ -16,7 +16,7 @@ use socket2::SockRef;
 
 const FULL_SIZE: usize = 2 << 20;
 
-/// What all idle sessions keep beyond the smallest size, for datagrams that a backend sends unasked.
+/// Bytes that all idle sessions keep beyond the smallest size, for datagrams that a backend sends unasked.
 static IDLE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) struct SessionBuffer {

@@ -37,7 +37,7 @@ pub(super) struct Controller {
 /// In bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Measurement {
-    /// What the kernel cannot reclaim, or an upper bound if that is low.
+    /// Bytes that the kernel cannot reclaim, or an upper bound on them if that bound is low.
     pub(super) used: u64,
     pub(super) limit: u64,
 }

@@ -17,7 +17,7 @@ const IDLE_SWEEPS: u8 = 2;
 /// This many streams start with a large window after one has needed it. Later ones are probably of another kind.
 const WARM_STARTS: u8 = 64;
 
-/// What the receive windows of one connection share.
+/// State shared by the receive windows of one connection.
 #[derive(Debug)]
 pub struct ConnectionWindows {
     budget: &'static Budget,

@@ -68,7 +68,7 @@ pub(crate) struct Handover {
     pub(crate) stripe_end: u64,
 }
 
-/// What happens when the client reaches the planner's boundary.
+/// The step to take when the client reaches the planner's boundary.
 pub(crate) enum Pause {
     /// The rest is not worth a request until the client has read the bytes before it. Other members may then have it.
     ForClient(Option<Box<dyn NextStripes>>),
