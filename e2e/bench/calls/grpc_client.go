@@ -14,6 +14,12 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+const (
+	largeReplySize = 1_000_000
+	// warmUpCalls is enough for TCP's slow start to cover a large reply.
+	warmUpCalls = 5
+)
+
 var smallMessage = wrapperspb.Bytes(bytes.Repeat([]byte("x"), 100))
 
 func runUnary(o options) error {
@@ -23,6 +29,26 @@ func runUnary(o options) error {
 	}
 	call := func() error { return callEcho(connection) }
 	return callSteadily(slices.Repeat([]caller{call}, o.count), o)
+}
+
+func runLargeReplies(o options) error {
+	connection, err := connect(o.address)
+	if err != nil {
+		return err
+	}
+	call := func() error {
+		reply := new(wrapperspb.BytesValue)
+		if err := connection.Invoke(context.Background(), "/bench.Calls/Fetch", wrapperspb.Int64(largeReplySize), reply); err != nil {
+			return err
+		}
+		return checkSize(reply, largeReplySize)
+	}
+	callAll(slices.Repeat([]caller{call}, warmUpCalls), 1)
+	measure([]caller{call}, func() (time.Time, bool) {
+		o.count--
+		return time.Now(), o.count >= 0
+	})
+	return nil
 }
 
 func runDownload(o options) error {
@@ -87,6 +113,13 @@ func callEcho(connection *grpc.ClientConn) error {
 func checkEcho(reply *wrapperspb.BytesValue) error {
 	if !bytes.Equal(reply.Value, smallMessage.Value) {
 		return fmt.Errorf("unexpected reply %q", reply.Value)
+	}
+	return nil
+}
+
+func checkSize(reply *wrapperspb.BytesValue, size int) error {
+	if len(reply.Value) != size {
+		return fmt.Errorf("received %d of %d bytes", len(reply.Value), size)
 	}
 	return nil
 }

@@ -20,10 +20,11 @@ const (
 
 var service = grpc.ServiceDesc{
 	ServiceName: "bench.Calls",
-	Methods:     []grpc.MethodDesc{{MethodName: "Echo", Handler: echo}},
+	Methods:     []grpc.MethodDesc{{MethodName: "Echo", Handler: echo}, {MethodName: "Fetch", Handler: fetch}},
 	Streams: []grpc.StreamDesc{
 		{StreamName: "Download", Handler: sendChunks, ServerStreams: true},
 		{StreamName: "Upload", Handler: countChunks, ClientStreams: true},
+		{StreamName: "Watch", Handler: sendSnapshot, ServerStreams: true},
 	},
 }
 
@@ -36,6 +37,24 @@ func serveGRPC(listener net.Listener) error {
 func echo(_ any, _ context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 	message := new(wrapperspb.BytesValue)
 	return message, decode(message)
+}
+
+func fetch(_ any, _ context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+	size := new(wrapperspb.Int64Value)
+	err := decode(size)
+	return wrapperspb.Bytes(objectContent[:size.Value]), err
+}
+
+// sendSnapshot sends one message of the requested size, and keeps the stream open.
+func sendSnapshot(_ any, stream grpc.ServerStream) error {
+	snapshot, err := fetch(nil, stream.Context(), stream.RecvMsg, nil)
+	if err == nil {
+		err = stream.SendMsg(snapshot)
+	}
+	if err == nil {
+		<-stream.Context().Done()
+	}
+	return err
 }
 
 func sendChunks(_ any, stream grpc.ServerStream) error {

@@ -39,6 +39,7 @@ func serveHTTP(listener net.Listener) error {
 		}
 	})
 	handleTransfers()
+	handleObjects()
 	return http.Serve(listener, nil)
 }
 

@@ -12,6 +12,9 @@
 //	pingpong    RATE round trips of 64 B per second, on COUNT TCP connections
 //	connect     the same with a new connection for each
 //	reply       COUNT GETs of 512 KiB in turn, each on a new connection that has completed a small GET
+//	get-object  the same with GETs of 4 MiB
+//	put-object  the same with PUTs of 4 MiB
+//	large       COUNT gRPC calls with replies of 1 MB in turn, on a connection that has completed five
 //	beside      RATE GETs of 1 KiB per second beside COUNT downloads, whose MB/s follow on a second line
 //	kv-get, kv-put, redis-get, redis-put
 //	            values of 100 B on COUNT connections, at the maximum rate
@@ -28,13 +31,19 @@
 //	pull        one endless GET
 //	push        one endless PUT
 //
+// This prints how many datagrams of the burst were lost:
+//
+//	datagrams   COUNT UDP clients: all but the last get one reply, and the last then gets a burst of 80
+//
 // These print "ready", and run until they are stopped:
 //
-//	serve       HTTP/1.1, gRPC, TCP and HTTP/2 on ports 8080 to 8083 of the IP address
+//	serve       HTTP/1.1, gRPC, TCP and HTTP/2 on ports 8080 to 8083 of the IP address, and UDP on port 8084
 //	lookups     the operator's lookup stream, with operator.pem and operator.key from the working directory
 //	link        returns the packets of the TUN device ADDRESS after DELAY, at RATE megabytes per second
 //	idle        COUNT TCP connections, each after one round trip
 //	pause       COUNT endless GETs whose bodies are not read
+//	age         mixed traffic to the listeners of peers/sidecar-aged.yaml and the Service with the IP address,
+//	            which leaves COUNT idle connections and a third as many quiet gRPC streams
 //
 // Any failed or incorrect response ends the program with status 1.
 package main
@@ -58,25 +67,29 @@ type options struct {
 }
 
 var clients = map[string]func(options) error{
-	"http":      runHTTP,
-	"headers":   runWithHeaders,
-	"saturate":  runSaturated,
-	"burst":     runBurst,
-	"get":       runLargeGets,
-	"unary":     runUnary,
-	"download":  runDownload,
-	"upload":    runUpload,
-	"pingpong":  runPingPong,
-	"connect":   runConnect,
-	"bulk":      runBulk,
-	"reply":     runReplies,
-	"beside":    runBesideDownloads,
-	"pull":      runPull,
-	"push":      runPush,
-	"kv-get":    kvGet.run,
-	"kv-put":    kvPut.run,
-	"redis-get": redisGet.run,
-	"redis-put": redisPut.run,
+	"http":       runHTTP,
+	"headers":    runWithHeaders,
+	"saturate":   runSaturated,
+	"burst":      runBurst,
+	"get":        runLargeGets,
+	"unary":      runUnary,
+	"download":   runDownload,
+	"upload":     runUpload,
+	"pingpong":   runPingPong,
+	"connect":    runConnect,
+	"bulk":       runBulk,
+	"reply":      runReplies,
+	"get-object": runObjectGets,
+	"put-object": runObjectPuts,
+	"large":      runLargeReplies,
+	"datagrams":  runDatagrams,
+	"beside":     runBesideDownloads,
+	"pull":       runPull,
+	"push":       runPush,
+	"kv-get":     kvGet.run,
+	"kv-put":     kvPut.run,
+	"redis-get":  redisGet.run,
+	"redis-put":  redisPut.run,
 }
 
 var daemons = map[string]func(options) error{
@@ -85,6 +98,7 @@ var daemons = map[string]func(options) error{
 	"link":    runLink,
 	"idle":    holdIdle,
 	"pause":   holdPaused,
+	"age":     age,
 }
 
 func main() {

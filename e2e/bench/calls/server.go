@@ -15,6 +15,11 @@ func serve(o options) error {
 		}
 		go func() { failed <- server(listener) }()
 	}
+	socket, err := net.ListenPacket("udp4", net.JoinHostPort(o.address, "8084"))
+	if err != nil {
+		return err
+	}
+	go func() { failed <- serveUDP(socket) }()
 	fmt.Println("ready")
 	return <-failed
 }

@@ -55,10 +55,7 @@ func sendBody(size int) http.HandlerFunc {
 }
 
 func runReplies(o options) error {
-	var connection net.Conn
-	var reader *bufio.Reader
-	call := func() error {
-		defer connection.Close()
+	return measureOnWarmConnections(o, func(connection net.Conn, reader *bufio.Reader) error {
 		body, err := get(connection, reader, "/reply")
 		if err != nil {
 			return err
@@ -67,6 +64,16 @@ func runReplies(o options) error {
 			return fmt.Errorf("received %d of %d bytes: %w", size, replySize, err)
 		}
 		return nil
+	})
+}
+
+// measureOnWarmConnections times exchanges in turn, each on a new connection from openWarm.
+func measureOnWarmConnections(o options, send exchange) error {
+	var connection net.Conn
+	var reader *bufio.Reader
+	call := func() error {
+		defer connection.Close()
+		return send(connection, reader)
 	}
 	measure([]caller{call}, func() (time.Time, bool) {
 		if o.count--; o.count < 0 {
