@@ -88,7 +88,7 @@ render_mesh_configs() {
   done
 }
 
-# start_mesh_proxy PROGRAM POD
+# start_mesh_proxy PROGRAM POD [SIDECAR_CONFIG]
 start_mesh_proxy() {
   local name=$1-$2 config=$WORK/mesh/$1-mesh command
   [[ $2 != server ]] || config+=-inbound
@@ -98,7 +98,7 @@ start_mesh_proxy() {
       mkdir -m 777 "$WORK/$name"
       cp -a "$WORK/mesh/identity" "$WORK/$name"
       # The operator passes `Transparent` for `capture: Redirect`.
-      command=(env "POD_IP=${POD_IP[$2]}" "$WORK/sidecar" run --config "$WORK/mesh/sidecar-mesh.yaml" --threads "$THREADS"
+      command=(env "POD_IP=${POD_IP[$2]}" "$WORK/sidecar" run --config "${3:-$WORK/mesh/sidecar-mesh.yaml}" --threads "$THREADS"
         --state-dir "$WORK/$name" --mesh Transparent)
       ;;
     haproxy) command=("${HAPROXY[@]}" -db -f "$config.cfg") ;;

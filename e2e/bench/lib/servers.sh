@@ -18,7 +18,7 @@ EC_KEY=(-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes)
 tune_peers() {
   BUFFER_BYTES=16384 ENVOY_BUFFER_LIMIT=1048576
   case $1 in
-    http-get | http-put | http-clients | l4-bulk-* | mesh-get | mesh-bulk | mesh-distant) BUFFER_BYTES=131072 ;;
+    http-get | http-put | http-clients | l4-bulk-* | mesh-get | mesh-bulk | mesh-distant | aged) BUFFER_BYTES=131072 ;;
     http-memory) ENVOY_BUFFER_LIMIT=32768 ;;
   esac
 }
