@@ -18,7 +18,7 @@ pub(crate) const MAX_GROWTH_BYTES: usize = 4 * SHARE_BYTES;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Counter {
-    /// Sorted, with one share per generation and process.
+    /// Sorted, with one share per generation and ID.
     shares: Vec<Share>,
     /// The generations up to this one were overwritten or deleted, or have expired.
     pub(crate) reset_at: Timestamp,
@@ -26,12 +26,12 @@ pub(crate) struct Counter {
     pub(crate) ttl_set_at: Timestamp,
 }
 
-/// The sum of the increments of one process.
+/// The sum of the increments that were made under one ID, which one process at a time holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Share {
-    /// The timestamp of the entry that the process first added to.
+    /// The timestamp of the entry that was first added to under this ID.
     generation: Timestamp,
-    boot_id: u64,
+    id: u64,
     sequence: u64,
     /// May wrap around while the total does not.
     sum: i64,
@@ -46,7 +46,7 @@ impl Counter {
     pub(crate) fn from_number(number: i64, write: Version) -> Self {
         let generation = write.timestamp;
         Self {
-            shares: vec![Share { generation, boot_id: 0, sequence: write.boot_id, sum: number }],
+            shares: vec![Share { generation, id: 0, sequence: write.boot_id, sum: number }],
             reset_at: Timestamp(generation.0.saturating_sub(1)),
             ttl_set_at: generation,
         }
@@ -56,8 +56,8 @@ impl Counter {
         let (_, state) = split(value)?;
         let (shares, [reset_at, ttl_set_at]) = state.as_chunks::<8>().0.as_chunks::<4>() else { return None };
         let shares = shares.iter().map(|words| {
-            let [generation, boot_id, sequence, sum] = words.map(u64::from_le_bytes);
-            Share { generation: Timestamp(generation), boot_id, sequence, sum: sum.cast_signed() }
+            let [generation, id, sequence, sum] = words.map(u64::from_le_bytes);
+            Share { generation: Timestamp(generation), id, sequence, sum: sum.cast_signed() }
         });
         Some(Self {
             shares: shares.collect(),
@@ -72,7 +72,7 @@ impl Counter {
         value.extend_from_slice(itoa::Buffer::new().format(total).as_bytes());
         let total_length = value.len() as u8;
         for share in &self.shares {
-            let words = [share.generation.0, share.boot_id, share.sequence, share.sum.cast_unsigned()];
+            let words = [share.generation.0, share.id, share.sequence, share.sum.cast_unsigned()];
             value.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
         }
         value.extend_from_slice([self.reset_at.0, self.ttl_set_at.0].map(u64::to_le_bytes).as_flattened());
@@ -85,17 +85,17 @@ impl Counter {
         self.shares.len()
     }
 
-    /// Returns a number that grows with each increment by the process `boot_id`.
-    pub(crate) fn sequence_of(&self, boot_id: u64) -> Option<u64> {
-        self.shares.iter().filter(|share| share.boot_id == boot_id).map(|share| share.sequence).max()
+    /// Returns a number that grows with each increment under the share ID `id`.
+    pub(crate) fn sequence_of(&self, id: u64) -> Option<u64> {
+        self.shares.iter().filter(|share| share.id == id).map(|share| share.sequence).max()
     }
 
-    pub(crate) fn add(&mut self, amount: i64, boot_id: u64, generation: Timestamp, clock: Timestamp) {
-        if let Some(share) = self.shares.iter_mut().rfind(|share| share.boot_id == boot_id) {
+    pub(crate) fn add(&mut self, amount: i64, id: u64, generation: Timestamp, clock: Timestamp) {
+        if let Some(share) = self.shares.iter_mut().rfind(|share| share.id == id) {
             share.sequence = clock.0;
             share.sum = share.sum.wrapping_add(amount);
         } else {
-            self.shares.push(Share { generation, boot_id, sequence: clock.0, sum: amount });
+            self.shares.push(Share { generation, id, sequence: clock.0, sum: amount });
             self.shares.sort_unstable();
         }
     }
@@ -110,7 +110,7 @@ impl Counter {
             }
         }
         joined.shares.sort_by(|one, other| other.cmp(one));
-        joined.shares.dedup_by_key(|share| (share.generation, share.boot_id));
+        joined.shares.dedup_by_key(|share| (share.generation, share.id));
         joined.shares.reverse();
         joined
     }

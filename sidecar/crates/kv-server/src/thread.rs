@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use gossip::{Node, Replicas, WaitProgress, WriteCondition, WriteError, WriteWait};
+use gossip::{Node, Now, Replicas, WaitProgress, WriteCondition, WriteError, WriteWait};
 use sidecar_base::{housekeeping::record_activity, watched_file::FILE_POLL_INTERVAL};
 use sidecar_net::{
     WorkerQueue,
@@ -107,8 +107,8 @@ pub(super) enum LifecycleCommand {
     Apply(Box<StoreSettings>),
     /// Pushes unreplicated writes to peers and writes a snapshot, then keeps running.
     ReplicateAndSnapshot,
-    /// Pushes unreplicated writes to peers and writes a snapshot, as the last step before shutdown. Replies
-    /// when done.
+    /// Hands unreplicated writes and the shares in counters to peers and writes a snapshot, as the last step
+    /// before shutdown. Replies when done.
     ReplicateAndSnapshotBeforeExit(oneshot::Sender<()>),
 }
 
@@ -247,7 +247,7 @@ impl StoreThread {
             LifecycleCommand::ReplicateAndSnapshot => {
                 let snapshotter = self.snapshotter.as_ref().map(|(snapshotter, _)| Rc::clone(snapshotter));
                 let snapshot = snapshotter.map(|snapshotter| async move { snapshotter.save().await });
-                let handover = spawn_local(replicate_and_snapshot(Rc::clone(local), snapshot));
+                let handover = spawn_local(replicate_and_snapshot(Rc::clone(local), Node::leave, snapshot));
                 self.replicate_and_snapshot_task = Some(AbortOnDropHandle::new(handover));
             }
             LifecycleCommand::ReplicateAndSnapshotBeforeExit(reply) => {
@@ -255,7 +255,7 @@ impl StoreThread {
                 let snapshot = self.snapshotter.take().map(|(snapshotter, periodic)| async move {
                     snapshotter.save_last(earlier.into_iter().chain([periodic])).await;
                 });
-                let handover = replicate_and_snapshot(Rc::clone(local), snapshot);
+                let handover = replicate_and_snapshot(Rc::clone(local), Node::retire, snapshot);
                 drop(spawn_local(async move {
                     handover.await;
                     // The caller may have given up.
@@ -337,7 +337,11 @@ async fn publish_readiness(local: Rc<LocalStore>, readiness: watch::Sender<bool>
     readiness.closed().await;
 }
 
-async fn replicate_and_snapshot(local: Rc<LocalStore>, snapshot: Option<impl Future<Output = ()>>) {
+async fn replicate_and_snapshot(
+    local: Rc<LocalStore>,
+    leave: fn(&mut Node, Now),
+    snapshot: Option<impl Future<Output = ()>>,
+) {
     let snapshot = async {
         if let Some(snapshot) = snapshot {
             snapshot.await;
@@ -345,7 +349,7 @@ async fn replicate_and_snapshot(local: Rc<LocalStore>, snapshot: Option<impl Fut
     };
     let replication = async {
         if local.node().status(local.now()).members > 0 {
-            local.node().leave(local.now());
+            leave(&mut local.node(), local.now());
             local.on_node_changed();
             local.wait_for(|node| node.is_leave_complete().then_some(())).await;
         }

@@ -6,7 +6,7 @@ use super::output::CloseReason;
 use crate::{
     clock::Timestamp,
     store::{Digest, EntryId},
-    wire::{FrameReader, LowWatermark, NodeInfo},
+    wire::{FrameReader, LowWatermark, NodeInfo, ShareOffer},
 };
 
 /// Backpressure threshold. Once this many bytes are buffered for a peer, pushes skip it and its requests are
@@ -35,6 +35,8 @@ pub(super) struct PeerConnection {
     pub(super) peer_boot_id: Option<u64>,
     /// Whether the peer's release answers requests for turns.
     pub(super) takes_turns: bool,
+    /// The peer's latest offer, or `None` if its release does not pass on share IDs.
+    pub(super) share_offer: Option<ShareOffer>,
     pub(super) peer_info: Option<NodeInfo>,
     /// The root digest that the peer last reported.
     pub(super) peer_root_digest: Option<Digest>,
@@ -73,6 +75,7 @@ impl PeerConnection {
             awaiting_reply_since: None,
             peer_boot_id: None,
             takes_turns: false,
+            share_offer: None,
             peer_info: None,
             peer_root_digest: None,
             clock_skew_ms: 0,

@@ -44,7 +44,7 @@ impl Node {
         if let Some((mut counter, timestamp)) = loaded
             && counter.share_count() < counter::MAX_SHARES
         {
-            counter.add(amount, self.settings.boot_id, timestamp, clock);
+            counter.add(amount, self.share_ids.use_at(clock, self.settings.boot_id), timestamp, clock);
             let value = counter.encode();
             self.check_value_capacity(existing, overhead + value.len())?;
             if existing.is_none() {
@@ -151,7 +151,7 @@ impl Node {
         let clock = self.clock.next_timestamp(now);
         self.enqueue_push(now, id, PushSource::Local(clock));
         // A round counts a write as delivered if the peer has a higher version, but this one lacks increments.
-        if joined.sequence_of(self.settings.boot_id) > remote.sequence_of(self.settings.boot_id) {
+        if self.share_ids.in_use().is_some_and(|id| joined.sequence_of(id) > remote.sequence_of(id)) {
             self.replication.record_write(clock);
             if self.is_leaving() {
                 self.leave_started_at = Some(clock);

@@ -25,7 +25,7 @@ impl Node {
         }
         self.connections.insert(connection, PeerConnection::new(now.monotonic, dialed));
         let hello = Hello {
-            protocol_versions: wire::SUPPORTED_VERSIONS,
+            protocol_versions: self.protocol_versions,
             group: self.settings.group.as_bytes(),
             digest_key_fingerprint: self.digest_key_fingerprint(),
             boot_id: self.settings.boot_id,
@@ -119,6 +119,7 @@ impl Node {
                     | Frame::CompareDigests { .. }
                     | Frame::Fetch { .. }
                     | Frame::Upload { .. }
+                    | Frame::ShareClaim { .. }
             )
         );
         if lacks_room_for_values || is_request && !connection.is_writable() {
@@ -149,6 +150,13 @@ impl Node {
             Some(Frame::Push { request_id, entries }) => self.handle_push(now, id, request_id, &entries),
             Some(Frame::TurnRequest(request)) => self.handle_turn_request(now, id, request),
             Some(Frame::TurnReply(reply)) => self.handle_turn_reply(now, id, &reply),
+            Some(Frame::ShareOffer(offer)) => self.handle_share_offer(now, id, offer),
+            Some(Frame::ShareClaim { request_id, held_count, synced_at }) => {
+                self.handle_share_claim(now, id, request_id, held_count, synced_at)
+            }
+            Some(Frame::ShareGrant { request_id, share_ids }) => {
+                self.handle_share_grant(now, id, request_id, &share_ids)
+            }
             Some(Frame::PushAck { request_id }) => self.handle_push_ack(id, request_id),
             Some(Frame::StartRoundReply { request_id, info, root_and_child_digests: root }) => {
                 self.handle_start_round_reply(now, id, clock, request_id, info, root)
@@ -166,12 +174,12 @@ impl Node {
     }
 
     fn handle_hello(&mut self, now: Now, id: ConnectionId, clock: Timestamp, hello: &Hello<'_>) {
-        let newest_common_version = hello.protocol_versions.1.min(wire::SUPPORTED_VERSIONS.1);
+        let newest_common_version = hello.protocol_versions.1.min(self.protocol_versions.1);
         let rejection = if hello.group != self.settings.group.as_bytes() {
             Some(CloseReason::OtherGroup)
         } else if hello.digest_key_fingerprint != self.digest_key_fingerprint() {
             Some(CloseReason::OtherKey)
-        } else if newest_common_version < hello.protocol_versions.0.max(wire::SUPPORTED_VERSIONS.0) {
+        } else if newest_common_version < hello.protocol_versions.0.max(self.protocol_versions.0) {
             Some(CloseReason::OtherVersion)
         } else {
             None
@@ -182,6 +190,9 @@ impl Node {
         let is_self = hello.boot_id == self.settings.boot_id;
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.takes_turns = newest_common_version >= wire::TURNS_MIN_VERSION;
+        if newest_common_version >= wire::HANDOVER_MIN_VERSION {
+            connection.share_offer.get_or_insert_default();
+        }
         let is_first_hello = connection.peer_boot_id.replace(hello.boot_id).is_none();
         if let Some(address) = connection.dialed_address
             && let Some(previous_boot_id) = self.members.record_hello(address, hello.boot_id, is_self)
@@ -196,6 +207,7 @@ impl Node {
         }
         // Only trust the peer's clock once it has proven that it belongs to the group.
         self.clock.observe(now, clock);
+        self.offer_share_ids_on(now, id);
         if is_first_hello && self.startup.is_pending() {
             self.rounds.expedite_next_round(now.monotonic);
         }

@@ -88,6 +88,17 @@ impl Node {
         round.on_upload_ack(self, now, rejected);
     }
 
+    pub(super) fn handle_share_grant(
+        &mut self,
+        now: Now,
+        id: ConnectionId,
+        request_id: u64,
+        share_ids: &[u64],
+    ) {
+        let Some(round) = self.take_round_awaiting_reply(now, id, request_id) else { return };
+        round.on_share_grant(self, now, share_ids);
+    }
+
     fn take_round_awaiting_reply(&mut self, now: Now, id: ConnectionId, request_id: u64) -> Option<Round> {
         self.rounds.take_round_awaiting_reply(
             now.monotonic,

@@ -18,7 +18,7 @@ impl Node {
 
     /// Returns whether all local writes have been handed off to three peers, or to all connected peers if
     /// there are fewer. This never becomes true if there are unreplicated writes and no peers, so the caller
-    /// needs a timeout.
+    /// needs a timeout. After [`Node::retire`], it also waits for a peer to take the shares in counters.
     pub fn is_leave_complete(&self) -> bool {
         let mut peers: Vec<u64> =
             self.connections.values().filter_map(|connection| connection.peer_boot_id).collect();
@@ -26,6 +26,7 @@ impl Node {
         peers.dedup();
         let handed_off = peers.iter().filter(|peer| self.has_handed_off_writes_to(Some(**peer))).count();
         self.unreplicated_write_count() == 0
+            && !self.is_handover_pending()
             && (self.leave_started_at.is_none() || handed_off >= peers.len().min(HANDOFF_PEER_COUNT))
     }
 

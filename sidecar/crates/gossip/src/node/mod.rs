@@ -20,6 +20,7 @@ mod eviction;
 mod expired;
 mod expiry;
 mod frames;
+mod handover;
 mod initiator;
 mod journal;
 mod leave;
@@ -53,7 +54,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use self::{
     cache::Caches, connections::PeerConnection, continuity::DataRetention, deletions::DeletionLog,
-    expired::RecentlyExpired, expiry::ExpiryIndex, members::Membership, push::PushQueue,
+    expired::RecentlyExpired, expiry::ExpiryIndex, handover::ShareIds, members::Membership, push::PushQueue,
     replication::ReplicationTracker, round::RoundScheduler, standalone::PeerMode, status::StartupState,
     turn_table::TurnTable, watermark::TombstoneCollector,
 };
@@ -73,6 +74,7 @@ pub(crate) use self::{settings::MAX_KEY_LEN, timings::Timings};
 use crate::{
     clock::{HybridClock, Now, Timestamp},
     store::{ChangeHistory, Store},
+    wire::SUPPORTED_VERSIONS,
 };
 
 pub struct Node {
@@ -98,9 +100,12 @@ pub struct Node {
     last_request_id: u64,
     rounds: RoundScheduler,
     turns: TurnTable,
+    pub(crate) share_ids: ShareIds,
 
     /// Extra bytes allowed for tombstones, on top of one fifth of `max_size`. Tests lower this value.
     pub(crate) tombstone_headroom_bytes: usize,
+    /// The oldest and newest protocol versions that this node speaks. Tests lower the newest.
+    pub(crate) protocol_versions: (u8, u8),
 
     startup: StartupState,
     leave_started_at: Option<Timestamp>,
@@ -135,8 +140,10 @@ impl Node {
             outputs: VecDeque::new(),
             last_request_id: 0,
             turns: TurnTable::default(),
+            share_ids: ShareIds::default(),
             rounds: RoundScheduler::new(now.monotonic, timings.connection_rotation_interval),
             tombstone_headroom_bytes: capacity::TOMBSTONE_HEADROOM_BYTES,
+            protocol_versions: SUPPORTED_VERSIONS,
             tombstone_collector: TombstoneCollector::new(now.monotonic),
             startup: StartupState::new(now.monotonic),
             leave_started_at: None,

@@ -6,12 +6,17 @@
 //!
 //! If the peer's low watermark is higher, this node adopts it. For entries older than that watermark, the
 //! peer's state then replaces the local state.
+//!
+//! If the peer has offered share IDs, the last request claims them; see [`handover`](super::handover).
 
 use std::time::Duration;
 
 use super::{Node, connections::PeerConnection, merge::MergeOutcome, output::ConnectionId};
+#[cfg(test)]
+use crate::simulation::Invariant;
 use crate::{
     clock::{Now, Timestamp},
+    counter,
     store::{Digest, EntryId, HashPrefix, Store, TimeWindow},
     version::Version,
     wire::{DigestQuery, DigestReply, EntryBatch, LowWatermark, NodeInfo, WireEntry, encode},
@@ -86,6 +91,10 @@ impl RoundScheduler {
         self.active.as_ref().map(|round| round.connection)
     }
 
+    pub(super) fn is_claiming_share_ids(&self) -> bool {
+        self.active.as_ref().is_some_and(|round| round.claims_share_ids)
+    }
+
     /// Returns the connection of the active round if its reply is overdue.
     pub(super) fn timed_out_connection(&self, now: Duration) -> Option<ConnectionId> {
         self.active.as_ref().filter(|round| now >= round.deadline).map(|round| round.connection)
@@ -153,6 +162,7 @@ pub(super) struct Round {
     /// next round.
     has_concurrent_merge_below_watermark: bool,
     has_rejected_entries: bool,
+    claims_share_ids: bool,
     /// Stack of subtrees that differ from the peer's, deepest last.
     differing_subtrees: Vec<SubtreeDiff>,
     pending_digest_queries: Vec<DigestQuery>,
@@ -191,6 +201,7 @@ impl Round {
             is_adopting_watermark: false,
             has_concurrent_merge_below_watermark: false,
             has_rejected_entries: false,
+            claims_share_ids: false,
             differing_subtrees: Vec::new(),
             pending_digest_queries: Vec::new(),
             key_hashes_to_fetch: Vec::new(),
@@ -225,6 +236,7 @@ impl Round {
             root.map(|(root, _)| root).or(unchanged_root),
         );
         self.peer_clock = clock;
+        self.claims_share_ids = node.accept_share_offer(self.connection);
         if info.watermark < node.tombstone_collector.watermark() {
             // The peer's low watermark is lower than the local one, so end this round. The peer catches up by
             // starting a round of its own.
@@ -236,9 +248,8 @@ impl Round {
         }
         self.is_adopting_watermark = info.watermark > node.tombstone_collector.watermark();
         self.watermark = info.watermark;
-        match root {
-            None => return self.finish(node, now),
-            Some((_, digests)) => self.queue_differing_children(&node.store, HashPrefix::ROOT, &digests),
+        if let Some((_, digests)) = root {
+            self.queue_differing_children(&node.store, HashPrefix::ROOT, &digests);
         }
         self.advance(node, now);
     }
@@ -286,6 +297,11 @@ impl Round {
         self.advance(node, now);
     }
 
+    pub(super) fn on_share_grant(self, node: &mut Node, now: Now, share_ids: &[u64]) {
+        node.receive_share_ids(now, share_ids);
+        self.finish(node, now);
+    }
+
     /// Sends the next request, or finishes the round if there is none.
     fn advance(mut self, node: &mut Node, now: Now) {
         let mut scanned = 0;
@@ -319,6 +335,9 @@ impl Round {
             // The query list can be empty while local entries remain to be scanned. Send the request anyway,
             // because the round only continues when a reply arrives.
             encode::build_compare_frame(clock, request_id, &self.pending_digest_queries)
+        } else if self.claims_share_ids && !self.has_rejected_entries {
+            let held_count = node.share_ids.offer().held_count;
+            encode::build_share_claim_frame(clock, request_id, held_count, self.peer_clock)
         } else {
             return self.finish(node, now);
         };
@@ -382,6 +401,7 @@ impl Round {
                 && connection.last_round_at.is_none()
         };
         if node.is_leaving()
+            || node.connection_with_share_ids(now).is_some()
             || (node.startup.is_pending() && node.connections.values().any(awaits_first_round))
         {
             node.rounds.schedule_next_round(now.monotonic);
@@ -425,11 +445,16 @@ impl Round {
                 None => self.key_hashes_to_fetch.push(*key_hash),
                 Some((_, local, _)) if local == remote => {}
                 Some((_, local, _)) if local < remote => self.key_hashes_to_fetch.push(*key_hash),
-                Some((_, local, _)) if TimeWindow::containing(local.timestamp) > watermark => {
-                    self.key_hashes_to_upload.push(*key_hash);
+                Some((_, local, id)) => {
+                    let is_above_watermark = TimeWindow::containing(local.timestamp) > watermark;
+                    if is_above_watermark {
+                        self.key_hashes_to_upload.push(*key_hash);
+                    }
+                    if self.is_adopting_watermark && !is_above_watermark || self.needs_older_state(node, *id)
+                    {
+                        self.key_hashes_to_fetch.push(*key_hash);
+                    }
                 }
-                Some(_) if self.is_adopting_watermark => self.key_hashes_to_fetch.push(*key_hash),
-                Some(_) => {}
             }
         }
         for (key_hash, _, id) in local {
@@ -437,6 +462,16 @@ impl Round {
                 self.upload_or_purge_entry(node, now, id);
             }
         }
+    }
+
+    /// Returns whether to fetch an entry although the local version is higher. The peer's state of a counter
+    /// can still have increments that were made under the IDs that this round claims.
+    fn needs_older_state(&self, node: &Node, id: EntryId) -> bool {
+        #[cfg(test)]
+        if Invariant::ClaimantJoinsEveryCounter.is_broken() {
+            return false;
+        }
+        self.claims_share_ids && counter::is_counter(node.store.entry(id).value)
     }
 
     /// Handles the local entries in a subtree that is empty on the peer. A large subtree is split instead.

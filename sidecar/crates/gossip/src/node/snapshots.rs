@@ -168,6 +168,7 @@ impl Node {
         let mut node = Self::restore(NodeSettings { max_size: usize::MAX / 2, ..settings }, now, input)?;
         node.set_max_size(max_size);
         node.startup = self.startup.clone();
+        node.share_ids = std::mem::take(&mut self.share_ids);
         Ok(node)
     }
 

@@ -342,8 +342,10 @@ fn move_to_new_node_keeps_entries_beyond_new_size_limit() {
         old.put_with_ttl(now, &key, &key.repeat(200), WriteCondition::Always, Some(SECOND)).unwrap();
     }
     keys().take(100).for_each(|key| _ = old.delete(now, &key, WriteCondition::Always).unwrap());
+    let share_id = old.share_ids.use_at(old.clock(now), 1);
     let settings = NodeSettings { digest_key: [2; 16], max_size: 1000, ..old.settings.clone() };
     let mut new = old.move_to_new_node(settings, now, || ()).unwrap();
+    assert_eq!((old.share_ids.in_use(), new.share_ids.in_use()), (None, Some(share_id)));
     assert_eq!((old.value_bytes(), old.status(now).tombstones, new.status(now).tombstones), (0, 0, 100));
     for key in keys().skip(100) {
         assert_eq!(new.get(&key).unwrap().bytes, key.repeat(200));

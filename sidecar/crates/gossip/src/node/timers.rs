@@ -64,8 +64,9 @@ impl Node {
             self.maintain_connections(now);
             self.update_readiness(now);
             self.store.prune_pins();
+            self.review_handover(now);
             if self.rounds.can_begin_round()
-                && let Some(connection) = self.pick_round_connection()
+                && let Some(connection) = self.pick_round_connection(now)
             {
                 self.begin_round(now, connection);
             }
@@ -182,18 +183,20 @@ impl Node {
         self.connections.values().filter_map(|connection| connection.dialed_address)
     }
 
-    /// Picks the connection for the next anti-entropy round. A peer with a higher low watermark goes first.
-    /// Otherwise outbound connections take turns, which spreads updates faster than a random choice.
+    /// Picks the connection for the next anti-entropy round. A peer with a higher low watermark goes first,
+    /// then one that offers share IDs. Otherwise outbound connections take turns, which spreads updates
+    /// faster than a random choice.
     ///
     /// A leaving node also uses inbound connections, and skips peers that already have all its writes.
-    fn pick_round_connection(&mut self) -> Option<ConnectionId> {
+    fn pick_round_connection(&mut self, now: Now) -> Option<ConnectionId> {
         let ready = |id: &ConnectionId| {
             self.connections
                 .get(id)
                 .is_some_and(|connection| connection.peer_boot_id.is_some() && connection.is_writable())
         };
-        if let Some(ahead) = self.rounds.take_preferred_connection().filter(ready) {
-            return Some(ahead);
+        let ahead = self.rounds.take_preferred_connection().filter(ready);
+        if let Some(preferred) = ahead.or_else(|| self.connection_with_share_ids(now)) {
+            return Some(preferred);
         }
         let candidates = self.connections.iter().filter(|(id, connection)| {
             ready(id)

@@ -146,7 +146,7 @@ pub(super) fn disturb(world: &mut World) -> usize {
 
 fn restart_gracefully(world: &mut World, host: usize) {
     world.network.blocked_links.clear();
-    world.with_node(host, |node, now| node.leave(now));
+    world.with_node(host, |node, now| node.retire(now));
     run_until(world, |world| node(world, host).is_leave_complete());
     restart(world, host);
     run_until(world, |world| node(world, host).can_answer_for(KEY));

@@ -11,7 +11,7 @@ use crate::{Node, Now, Readiness, Timings, WriteCondition, WriteError};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Shortened timings that fit a day into about 90 seconds. Wall clocks run 100 times faster to match.
-const TIMINGS: Timings = Timings {
+pub(super) const TIMINGS: Timings = Timings {
     round_interval: SECOND,
     push_coalesce_delay: Duration::from_millis(10),
     connection_rotation_interval: Duration::from_secs(4),

@@ -23,6 +23,10 @@ pub(crate) enum Invariant {
     DowntimeCountsAgainstTtl,
     /// A renewal is ordered before every write that its node has not received.
     RenewalLosesToWrites,
+    /// A node joins every counter that differs from a peer's before it claims the peer's share IDs.
+    ClaimantJoinsEveryCounter,
+    /// A node keeps the share IDs that it has used since the claimant's round began.
+    GiverKeepsIdInUse,
 }
 
 thread_local! {

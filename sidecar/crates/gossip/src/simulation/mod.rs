@@ -9,6 +9,7 @@ mod guarantees;
 mod invariant;
 mod oracle;
 mod propagation;
+mod rollouts;
 mod turns;
 mod world;
 

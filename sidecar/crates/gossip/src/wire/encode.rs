@@ -5,6 +5,7 @@ use super::{
     bytes::EncodeExt,
     entries::EntryBatch,
     frame::{DigestQuery, Hello, LowWatermark, NodeInfo, kind, write_child_digests},
+    handover::ShareOffer,
     turns::{TurnAnswer, TurnRequest},
 };
 use crate::{clock::Timestamp, store::Digest, version::Version};
@@ -147,6 +148,31 @@ pub(crate) fn build_turn_reply_frame(
     frame.put_u64_le(request.turn.0);
     frame.push(answer as u8);
     entries.write_with_ttls(&mut frame);
+    finish_frame(frame)
+}
+
+pub(crate) fn build_share_offer_frame(clock: Timestamp, offer: ShareOffer) -> Vec<u8> {
+    let mut frame = start_frame_with_id(kind::SHARE_OFFER, clock, offer.held_count);
+    frame.push(offer.is_retiring.into());
+    finish_frame(frame)
+}
+
+pub(crate) fn build_share_claim_frame(
+    clock: Timestamp,
+    request_id: u64,
+    held_count: u64,
+    synced_at: Timestamp,
+) -> Vec<u8> {
+    let mut frame = start_frame_with_id(kind::SHARE_CLAIM, clock, request_id);
+    frame.put_varint(held_count);
+    frame.put_u64_le(synced_at.0);
+    finish_frame(frame)
+}
+
+pub(crate) fn build_share_grant_frame(clock: Timestamp, request_id: u64, share_ids: &[u64]) -> Vec<u8> {
+    let mut frame = start_frame_with_id(kind::SHARE_GRANT, clock, request_id);
+    frame.put_varint(share_ids.len() as u64);
+    share_ids.iter().for_each(|id| frame.put_u64_le(*id));
     finish_frame(frame)
 }
 

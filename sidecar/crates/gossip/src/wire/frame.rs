@@ -6,6 +6,7 @@ use super::{
     MAX_LIST_LEN,
     bytes::{ByteReader, DecodeError, EncodeExt},
     entries::WireEntry,
+    handover::ShareOffer,
     turns::{TurnReply, TurnRequest},
 };
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
 
 /// The oldest and newest protocol versions that this release supports. Peers use the newest one that they
 /// have in common.
-pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (1, 2);
+pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (1, 3);
 
 /// Maximum length of a group name. A namespace and a policy name take at most 317 bytes together.
 const MAX_GROUP_NAME_LEN: usize = 512;
@@ -131,6 +132,20 @@ pub(crate) enum Frame<'a> {
     },
     TurnRequest(TurnRequest),
     TurnReply(TurnReply<'a>),
+    ShareOffer(ShareOffer),
+    /// Asks for share IDs, as the last request of an anti-entropy round.
+    ShareClaim {
+        request_id: u64,
+        /// The number of IDs that the initiator holds.
+        held_count: u64,
+        /// The responder's clock in its `StartRoundReply`.
+        synced_at: Timestamp,
+    },
+    /// The reply to `ShareClaim`.
+    ShareGrant {
+        request_id: u64,
+        share_ids: Vec<u64>,
+    },
 }
 
 pub(super) mod kind {
@@ -148,6 +163,9 @@ pub(super) mod kind {
     pub(in crate::wire) const PUSH_ACK: u8 = 12;
     pub(in crate::wire) const TURN_REQUEST: u8 = 13;
     pub(in crate::wire) const TURN_REPLY: u8 = 14;
+    pub(in crate::wire) const SHARE_OFFER: u8 = 15;
+    pub(in crate::wire) const SHARE_CLAIM: u8 = 16;
+    pub(in crate::wire) const SHARE_GRANT: u8 = 17;
 }
 
 impl<'a> Frame<'a> {
@@ -210,6 +228,15 @@ impl<'a> Frame<'a> {
             kind::PUSH_ACK => Self::PushAck { request_id },
             kind::TURN_REQUEST => Self::TurnRequest(TurnRequest::read(reader, request_id)?),
             kind::TURN_REPLY => Self::TurnReply(TurnReply::read(reader, request_id)?),
+            kind::SHARE_OFFER => Self::ShareOffer(ShareOffer::read(reader, request_id)?),
+            kind::SHARE_CLAIM => Self::ShareClaim {
+                request_id,
+                held_count: reader.read_varint()?,
+                synced_at: Timestamp(reader.read_u64()?),
+            },
+            kind::SHARE_GRANT => {
+                Self::ShareGrant { request_id, share_ids: read_list(reader, ByteReader::read_u64)? }
+            }
             _ => return Ok((clock, None)),
         };
         Ok((clock, Some(frame)))

@@ -8,6 +8,7 @@ pub(crate) mod bytes;
 pub(crate) mod encode;
 mod entries;
 mod frame;
+mod handover;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ pub use self::turns::MAX_TURN_KEYS;
 pub(crate) use self::{
     entries::{EntryBatch, Ttl, WireEntry},
     frame::{DigestQuery, DigestReply, Frame, Hello, LowWatermark, NodeInfo, SUPPORTED_VERSIONS},
+    handover::{HANDOVER_MIN_VERSION, ShareOffer},
     stream::FrameReader,
     turns::{TURNS_MIN_VERSION, TurnAnswer, TurnReply, TurnRequest},
 };

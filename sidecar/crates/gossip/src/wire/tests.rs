@@ -89,6 +89,25 @@ fn frames_round_trip() {
     assert_eq!(decode(&frames[9]), Frame::FinishRound { request_id: 1, watermark: LowWatermark::default() });
 }
 
+#[test]
+fn handover_frames_round_trip() {
+    let offer = ShareOffer { held_count: 300, is_retiring: true };
+    for (bytes, frame) in [
+        (encode::build_share_offer_frame(CLOCK, offer), Frame::ShareOffer(offer)),
+        (
+            encode::build_share_claim_frame(CLOCK, 1, 2, Timestamp(3)),
+            Frame::ShareClaim { request_id: 1, held_count: 2, synced_at: Timestamp(3) },
+        ),
+        (
+            encode::build_share_grant_frame(CLOCK, 1, &[2, 3]),
+            Frame::ShareGrant { request_id: 1, share_ids: vec![2, 3] },
+        ),
+    ] {
+        assert_eq!(decode(&bytes), frame);
+        assert!((4..bytes.len()).all(|end| Frame::decode(&bytes[4..end]).is_err()), "{frame:?}");
+    }
+}
+
 /// Older releases read such a frame as if it had no TTLs.
 #[test]
 fn ttls_are_encoded_after_entries() {
@@ -205,7 +224,7 @@ proptest! {
     }
 
     #[test]
-    fn decoder_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), kind in 1u8..13) {
+    fn decoder_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), kind in 1u8..18) {
         let _ = Frame::decode(&bytes);
         let _ = Frame::decode(&[&[kind], &CLOCK.0.to_le_bytes()[..], &bytes].concat());
     }
