@@ -267,9 +267,7 @@ impl Socket {
     /// many connections, each would otherwise hold a full copy buffer on top of its full socket.
     pub fn poll_send_turn(&self, context: &Context<'_>, source: &AsyncTcpStream) -> Poll<()> {
         match self.carrier() {
-            Carrier::SharedTunnel(stream) => {
-                stream.poll_send_turn(context, || rustix::io::ioctl_fionread(source).unwrap_or(0) as usize)
-            }
+            Carrier::SharedTunnel(stream) => stream.poll_send_turn(context, || source.unread_bytes()),
             Carrier::Tcp(_) | Carrier::Unix(_) => Poll::Ready(()),
         }
     }

@@ -19,7 +19,7 @@ use std::{
 use futures::FutureExt;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
-    io::Errno,
+    io::{Errno, ioctl_fionread},
     net::{RecvFlags, SendFlags, recv, sockopt},
 };
 use sidecar_base::system::readiness;
@@ -184,6 +184,11 @@ impl AsyncTcpStream {
     /// Returns `true` if the runtime currently considers the socket readable.
     pub fn is_readable(&self) -> bool {
         self.socket.try_io(Interest::READABLE, |_| Ok(())).is_ok()
+    }
+
+    /// Returns the number of received bytes that wait in the kernel, or 0 if the socket has failed.
+    pub fn unread_bytes(&self) -> usize {
+        ioctl_fionread(self).unwrap_or(0) as usize
     }
 
     /// Returns `true` if the runtime currently considers the socket writable.

@@ -1875,6 +1875,23 @@ impl Connection {
         !matches!(stream.send_state, SendState::WaitingForCapacity(_))
     }
 
+    /// Like [`Self::take_send_turn`], for a stream that has used up its own window while many are open.
+    pub fn take_send_window(&mut self, id: StreamId, available: impl FnOnce() -> usize) -> bool {
+        let is_crowded = self.streams.len() >= MIN_LONG_SEND_QUEUE;
+        let Some(stream) = self.streams.get(id).filter(|stream| !stream.is_reset && !stream.send_ended)
+        else {
+            return true;
+        };
+        if is_crowded
+            && stream.send_state == SendState::Idle
+            && stream.send_window <= 0
+            && available() > MAX_PRIORITIZED_STREAM_BYTES
+        {
+            stream.send_state = SendState::StreamWindowExhausted;
+        }
+        !matches!(stream.send_state, SendState::StreamWindowExhausted | SendState::WaitingForCapacity(_))
+    }
+
     /// Returns `true` if only unwritten output keeps the stream from sending, and not flow control.
     pub fn is_waiting_for_output(&mut self, id: StreamId) -> bool {
         let state = self.streams.get(id).map(|stream| stream.send_state);

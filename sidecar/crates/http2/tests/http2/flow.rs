@@ -168,6 +168,19 @@ fn large_message_takes_its_turn_before_it_is_read() {
 }
 
 #[test]
+fn large_message_waits_for_its_window_before_it_is_read() {
+    for (open, available, may_send) in [(4, 64_000, true), (40, 1000, true), (40, 64_000, false)] {
+        let mut harness = Harness::server();
+        let stream = open_streams(&mut harness, (0..open).map(|index| 2 * index + 1))[0];
+        harness.feed(&value(WINDOW_RETURN, 1, u32::MAX)).unwrap();
+        assert_eq!(harness.connection.take_send_window(stream, || available), may_send);
+        let events = harness.feed(&value(WINDOW_UPDATE, 1, 1000)).unwrap();
+        assert_eq!(events.len(), usize::from(!may_send), "only a waiting stream should be woken");
+        assert!(harness.connection.take_send_window(stream, || available));
+    }
+}
+
+#[test]
 fn distant_sender_can_use_nearly_whole_window_per_round_trip() {
     const WINDOW: u32 = 4 << 20;
     let mut harness = Harness::server_with(Settings { initial_stream_window: WINDOW, ..LARGE_WINDOWS });

@@ -331,6 +331,22 @@ impl Http2Session {
         Poll::Ready(Ok(count))
     }
 
+    /// Waits while the connection is crowded, if the caller has many bytes `available` to write.
+    pub(crate) fn poll_send_turn(
+        &mut self,
+        stream: StreamId,
+        context: &Context<'_>,
+        available: impl Fn() -> usize,
+    ) -> Poll<()> {
+        let may_send = self.connection.take_send_window(stream, &available)
+            && self.connection.take_send_turn(stream, &available);
+        if may_send || self.stream_error(stream).is_some() {
+            return Poll::Ready(());
+        }
+        self.register_waker(stream.slot(), context);
+        Poll::Pending
+    }
+
     /// Returns the bytes in the socket's send queue if the stream is waiting for them to leave.
     pub(crate) fn bytes_ahead_of(&mut self, stream: StreamId) -> usize {
         if self.connection.is_waiting_for_output(stream) { self.send_queue.unacked_bytes() } else { 0 }

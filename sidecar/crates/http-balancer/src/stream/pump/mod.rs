@@ -56,8 +56,8 @@ pub(crate) struct BodyPump {
     pipe: Option<Pipe>,
     /// Whether splicing is disabled because no suitable pipe was available.
     splice_disabled: bool,
-    /// Whether a body from the disk cache is waiting for the sink.
-    is_sendfile_blocked: bool,
+    /// Whether bytes that are still in the source's file or socket are waiting for the sink.
+    is_source_held_back: bool,
     /// Size limit for a body of unknown length. A declared length is checked before the transfer starts.
     max_bytes: u64,
     /// Bytes read so far of an HTTP/2 body of unknown length.
@@ -129,7 +129,7 @@ impl BodyPump {
             stall_guard: StallGuard::default(),
             pipe: None,
             splice_disabled: false,
-            is_sendfile_blocked: false,
+            is_source_held_back: false,
             max_bytes: u64::MAX,
             unsized_body_bytes_read: 0,
             is_retryable: false,
@@ -244,7 +244,7 @@ impl BodyPump {
     /// sends what has been read.
     pub(crate) fn stop_reading(&mut self, source: &mut BufferedStream) -> io::Result<()> {
         self.read_state = BodyReadState::Done;
-        self.is_sendfile_blocked = false;
+        self.is_source_held_back = false;
         if self.unsent_tail.is_none() {
             self.unsent_tail = source.split_input(self.sendable_input_len);
         }
@@ -308,7 +308,7 @@ impl BodyPump {
     pub(crate) fn is_blocked_on_sink(&self, sink: &BufferedStream) -> bool {
         let has_pending =
             self.sendable_input_len > 0 || !self.pending_replay.is_empty() || !sink.is_flushed();
-        has_pending || self.is_sendfile_blocked || self.pipe.as_ref().is_some_and(|pipe| !pipe.is_empty())
+        has_pending || self.is_source_held_back || self.pipe.as_ref().is_some_and(|pipe| !pipe.is_empty())
     }
 
     /// Forwards as much as possible. Ready once the body has been fully read. The source can then be
@@ -412,6 +412,12 @@ impl BodyPump {
                 self.replay = None;
                 ready!(self.poll_splice(context, source, sink))?;
                 continue;
+            }
+            if let Some(source) = source.transport.as_tcp() {
+                self.is_source_held_back = sink.transport.poll_send_turn(context, source).is_pending();
+                if self.is_source_held_back {
+                    return Poll::Pending;
+                }
             }
             // A large buffer saves no system calls between two HTTP/2 streams.
             let size = if !self.source_and_sink_are_http2 && self.is_large_body() {

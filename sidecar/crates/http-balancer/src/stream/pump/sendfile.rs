@@ -32,9 +32,9 @@ impl BodyPump {
         };
         let source_error = |error| PumpError::Source(io::Error::other(error));
         while *remaining > 0 {
-            self.is_sendfile_blocked = true;
+            self.is_source_held_back = true;
             ready!(socket.poll_write_ready(context)).map_err(PumpError::Sink)?;
-            self.is_sendfile_blocked = false;
+            self.is_source_held_back = false;
             ready!(reader.poll_ready(context)).map_err(source_error)?;
             let mut sent = Ok(0);
             let written = socket.try_write_with(|| {
