@@ -47,6 +47,40 @@ async fn idle_clients_hold_no_reservation() {
     });
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_udp_exchanges_leave_a_new_client_room_for_a_burst() {
+    // These need about 200 KiB in the kernel, and fit into a socket with Linux's default size.
+    const BURST: usize = 85;
+    let backend = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let backend_address = backend.local_addr().unwrap();
+    let udp_port = free_port();
+    let sidecar = Sidecar::with_config(|_| {
+        format!("udp: [{{name: names, port: {udp_port}, backends: [{{addresses: ['{backend_address}']}}]}}]")
+    });
+    let ask = async || {
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        client.send_to(b"a", ("127.0.0.1", udp_port)).await.unwrap();
+        let (_, session) = with_step_timeout("a request", backend.recv_from(&mut [0])).await.unwrap();
+        (client, session)
+    };
+    let mut finished = Vec::new();
+    for _ in 0..200 {
+        let (client, session) = ask().await;
+        backend.send_to(b"a", session).await.unwrap();
+        with_step_timeout("a response", client.recv(&mut [0])).await.unwrap();
+        finished.push(client);
+    }
+    let (client, session) = ask().await;
+    sidecar.signal("STOP");
+    for _ in 0..BURST {
+        backend.send_to(&[0; 1200], session).await.unwrap();
+    }
+    sidecar.signal("CONT");
+    for _ in 0..BURST {
+        with_step_timeout("a datagram of the burst", client.recv(&mut [0; 1200])).await.unwrap();
+    }
+}
+
 async fn spawn_udp_echo_server() -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();

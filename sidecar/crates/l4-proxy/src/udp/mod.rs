@@ -14,6 +14,7 @@ mod session_buffer;
 mod session_limit;
 mod settings;
 mod sockets;
+mod spare_buffers;
 mod table;
 mod worker;
 

@@ -1,7 +1,9 @@
 //! Sizes the receive buffer of a session's socket within the memory budget. It fills when a backend sends faster
 //! than the worker forwards.
 //!
-//! Only active sessions draw on the budget. UDP promises its peer nothing, so the buffers of idle ones can shrink.
+//! UDP has no backpressure, so a buffer that grows after the first burst has already lost part of it. A session
+//! therefore starts with a large one. UDP also promises its peer nothing, so a buffer can shrink at any time: when
+//! its session is idle, or when its exchange needed no large buffer and a newer session wants the room.
 
 use std::{
     os::fd::AsFd,
@@ -15,6 +17,8 @@ use sidecar_net::{
 use socket2::SockRef;
 
 const FULL_SIZE: usize = 2 << 20;
+/// Linux's default for a UDP socket.
+const DEFAULT_SIZE: usize = 208 * 1024;
 
 /// Bytes that all idle sessions keep beyond the smallest size, for datagrams that a backend sends unasked.
 static IDLE_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -29,7 +33,11 @@ pub(super) struct SessionBuffer {
     open: Option<OpenCount>,
     idle_bytes: usize,
     was_used: bool,
-    had_backlog: bool,
+    /// Whether a burst has needed more than the initial size since the session became active.
+    had_burst: bool,
+    is_offered: bool,
+    /// The smallest size at which datagrams have queued up since drops were last counted.
+    size_at_backlog: Option<usize>,
     dropped: u32,
 }
 
@@ -45,37 +53,40 @@ impl SessionBuffer {
             open: None,
             idle_bytes: 0,
             was_used: false,
-            had_backlog: false,
+            had_burst: false,
+            is_offered: false,
+            size_at_backlog: None,
             dropped: 0,
         }
     }
 
-    /// Returns `true` if the session was idle. The caller must then call [`Self::release_if_idle`] periodically.
+    /// Returns `true` if the session is idle, and must be [activated](Self::activate).
     #[inline]
-    pub(super) fn record_use(&mut self, socket: impl AsFd) -> bool {
+    pub(super) fn record_use(&mut self) -> bool {
         self.was_used = true;
-        let was_idle = self.open.is_none();
-        if was_idle {
-            self.activate(socket);
-        }
-        was_idle
+        self.open.is_none()
     }
 
-    fn activate(&mut self, socket: impl AsFd) {
+    /// The caller must then call [`Self::release_if_idle`] periodically.
+    pub(super) fn activate(&mut self, socket: impl AsFd) {
         self.set_idle_bytes(0);
         self.initial_size = BUDGET.initial_size();
+        self.had_burst = false;
         // Like a TCP connection, a session counts for both of its ends.
         self.open = Some(BUDGET.count_open(2));
-        // UDP has no backpressure, so a buffer that grows after the first burst has already lost part of it.
-        let has_room = BUDGET.reserved() < BUDGET.capacity() / 8;
-        self.reserve(socket, self.allowance(if has_room { FULL_SIZE } else { self.size }));
+        let size =
+            if BUDGET.reserved() < room_for_full_sizes() { FULL_SIZE } else { self.size.max(DEFAULT_SIZE) };
+        self.reserve(socket, self.allowance(size));
     }
 
     /// Grows the buffer if a batch of `bytes` shows that datagrams queue up.
     pub(super) fn record_batch(&mut self, socket: impl AsFd, messages: usize, bytes: u64, has_more: bool) {
-        let is_large = has_more || bytes > self.initial_size as u64 / 4;
-        self.had_backlog |= is_large || messages > 1;
-        if is_large {
+        let is_burst = has_more || bytes > self.initial_size as u64 / 4;
+        if is_burst || messages > 1 {
+            self.size_at_backlog = Some(self.size_at_backlog.unwrap_or(usize::MAX).min(self.size));
+        }
+        if is_burst {
+            self.had_burst = true;
             let size = self.allowance(FULL_SIZE);
             if size >= 2 * self.requested_size {
                 self.reserve(socket, size);
@@ -85,12 +96,10 @@ impl SessionBuffer {
 
     /// Returns how many datagrams have not fit into the buffer since the last call.
     pub(super) fn take_dropped(&mut self, socket: impl AsFd) -> u64 {
-        if !std::mem::take(&mut self.had_backlog) {
-            return 0;
-        }
+        let Some(size) = self.size_at_backlog.take() else { return 0 };
         let total = options::dropped_packets(socket).unwrap_or(self.dropped);
         let dropped = total.wrapping_sub(std::mem::replace(&mut self.dropped, total)).into();
-        if dropped > 0 && self.requested_size <= MAX_INITIAL_SIZE {
+        if dropped > 0 && size < DEFAULT_SIZE {
             memory::record_dropped_datagrams(dropped);
         }
         dropped
@@ -109,6 +118,25 @@ impl SessionBuffer {
         self.reservation.set(0);
         self.set_idle_bytes(self.size.saturating_sub(MIN_INITIAL_SIZE));
         true
+    }
+
+    /// Returns `true` if the buffer is larger than its responses have needed, and has not been offered yet.
+    #[inline]
+    pub(super) fn offer_if_spare(&mut self) -> bool {
+        self.is_spare() && !std::mem::replace(&mut self.is_offered, true)
+    }
+
+    /// Shrinks a buffer that was offered, unless it has been needed since.
+    pub(super) fn shrink_if_spare(&mut self, socket: impl AsFd) {
+        self.is_offered = false;
+        if self.is_spare() {
+            self.reserve(socket, self.initial_size);
+        }
+    }
+
+    #[inline]
+    fn is_spare(&self) -> bool {
+        self.open.is_some() && !self.had_burst && self.size > self.initial_size
     }
 
     fn allowance(&self, preferred: usize) -> usize {
@@ -139,6 +167,11 @@ impl Drop for SessionBuffer {
     fn drop(&mut self) {
         self.set_idle_bytes(0);
     }
+}
+
+/// Sessions start with the full size while fewer bytes than this are reserved.
+pub(super) fn room_for_full_sizes() -> usize {
+    BUDGET.capacity() / 8
 }
 
 /// Returns how much a session may keep when it becomes idle. All of them can fill while the process gets no CPU time.

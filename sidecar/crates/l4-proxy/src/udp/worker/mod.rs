@@ -46,6 +46,7 @@ use super::{
     session_limit::{SessionAdmission, SessionLimit},
     settings::SessionSettings,
     sockets,
+    spare_buffers::SpareBuffers,
     table::LruTable,
 };
 use crate::access::{ConnectionLogger, LogRecord, RecordKind};
@@ -127,6 +128,7 @@ pub(super) struct UdpWorker {
     /// Sessions that are waiting for a backend response, with the time at which to check each. A session
     /// appears at most once.
     response_deadlines: RefCell<VecDeque<(Instant, Weak<Upstream>)>>,
+    spare_buffers: RefCell<SpareBuffers>,
     phase: Cell<ListenerPhase>,
     rng: RefCell<fastrand::Rng>,
     /// Wakes the event loop so that it updates its timers. Notified when the first session is added or the
@@ -174,6 +176,7 @@ impl UdpWorker {
             fd_budget: input.fd_budget.for_worker(),
             sessions: RefCell::default(),
             response_deadlines: RefCell::default(),
+            spare_buffers: RefCell::default(),
             phase: Cell::new(ListenerPhase::Serving),
             rng: RefCell::new(fastrand::Rng::new()),
             wakeup: Notify::new(),
@@ -631,7 +634,10 @@ impl UdpWorker {
 
     #[inline]
     fn record_buffer_use(self: &Rc<Self>, upstream: &Rc<Upstream>) {
-        if upstream.buffer.borrow_mut().record_use(&upstream.socket) {
+        let is_idle = upstream.buffer.borrow_mut().record_use();
+        if is_idle {
+            self.spare_buffers.borrow_mut().make_room();
+            upstream.buffer.borrow_mut().activate(&upstream.socket);
             spawn_local(watch_buffer(Rc::downgrade(self), Rc::downgrade(upstream)));
         }
     }
@@ -664,6 +670,7 @@ impl UdpWorker {
             let bytes = payloads.iter().map(Payload::byte_count).sum();
             upstream.buffer.borrow_mut().record_batch(&upstream.socket, count, bytes, has_more);
             if !payloads.is_empty() {
+                self.spare_buffers.borrow_mut().offer(upstream);
                 self.send_to_client(upstream, payloads);
             }
             has_more
