@@ -26,8 +26,9 @@ use super::{
     AsyncTcpStream, HopChain, Socket, Stream, Worker, Workers,
     handover::SocketHandle,
     hop_chain::ConnectionSource,
+    local_address::is_other_host,
     memory::{self, AcceptPacer, BUDGET, GUARANTEED_CONCURRENCY, MemoryLevel},
-    socket_buffers::set_initial_receive_buffer,
+    socket_buffers::{HeadStart, set_initial_receive_buffer},
     tls::TlsServer,
     workers::ConnectionCountGuard,
 };
@@ -207,6 +208,16 @@ impl Acceptor {
     }
 }
 
+/// The listener cannot tell its clients apart, so a remote one gets its head start only after the handshake.
+fn register_tcp(stream: std_net::TcpStream) -> io::Result<AsyncTcpStream> {
+    let stream = AsyncTcpStream::from_std(stream)?;
+    let is_remote = || stream.peer_addr().is_ok_and(|peer| is_other_host(peer.ip()));
+    if let Some(head_start) = HeadStart::reserve(&BUDGET, BUDGET.initial_size(), is_remote) {
+        stream.set_head_start(head_start);
+    }
+    Ok(stream)
+}
+
 /// Returns the memory level that applies to a new connection on a worker that already has `connections`.
 fn admission_level(connections: usize) -> MemoryLevel {
     if connections < GUARANTEED_CONCURRENCY { MemoryLevel::Normal } else { memory::refresh_level() }
@@ -305,7 +316,7 @@ impl AcceptedConnection {
     pub fn register(self) -> io::Result<(Socket, ConnectionPermit)> {
         let hops = HopChain::take_for_source(|| self.stream.source());
         let socket = match self.stream {
-            AcceptedSocket::Tcp(stream) => AsyncTcpStream::from_std(stream).map(Socket::Tcp),
+            AcceptedSocket::Tcp(stream) => register_tcp(stream).map(Socket::Tcp),
             AcceptedSocket::Unix(stream) => UnixStream::from_std(stream).map(Socket::Unix),
             AcceptedSocket::Registered(socket, _) => return Ok((socket, self.permit)),
         }?;

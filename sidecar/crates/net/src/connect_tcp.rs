@@ -4,7 +4,7 @@ use std::{
     cell::Cell,
     io,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, LazyLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -14,7 +14,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::{
     AsyncTcpStream, HopChain, Keepalive,
     hop_chain::ConnectionSource,
-    local_address::{pod_ip, source_address_for},
+    local_address::{is_other_host, source_address_for},
     memory::{BUDGET, MAX_INITIAL_SIZE},
     socket_buffers::{HeadStart, limit_initial_receive_buffer},
 };
@@ -22,8 +22,6 @@ use super::{
 /// The kernel rules reset a connection as a caller if its ports collide with a real connection to that caller.
 const MAX_COLLISION_RETRIES: usize = 2;
 const ROUTE_CACHE_LIFETIME: Duration = Duration::from_secs(1);
-
-static POD_IP: LazyLock<Option<IpAddr>> = LazyLock::new(pod_ip);
 
 #[derive(Clone, Copy, Default)]
 pub struct TcpOptions<'a> {
@@ -53,8 +51,7 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
     let socket = Socket::new(Domain::for_address(ip), kind, Some(Protocol::TCP))?;
     socket.set_tcp_nodelay(true)?;
     let initial_size = BUDGET.initial_size();
-    let is_remote =
-        || !ip.ip().to_canonical().is_loopback() && options.as_caller.is_none() && Some(ip.ip()) != *POD_IP;
+    let is_remote = || options.as_caller.is_none() && is_other_host(ip.ip());
     let head_start = HeadStart::reserve(&BUDGET, initial_size, is_remote);
     limit_initial_receive_buffer(&socket, if head_start.is_some() { MAX_INITIAL_SIZE } else { initial_size });
     if options.delays_ack {

@@ -3,6 +3,7 @@
 use std::{
     env,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    sync::LazyLock,
 };
 
 /// Addresses for finding the default route. They are reserved for documentation, so no more specific route
@@ -23,6 +24,13 @@ pub fn primary_address() -> Option<IpAddr> {
 /// Returns the pod's primary IP, which the operator injects as `POD_IP`, or `None` outside Kubernetes.
 pub fn pod_ip() -> Option<IpAddr> {
     env::var("POD_IP").ok()?.parse().ok()
+}
+
+/// Returns `true` unless `address` is a loopback address or the pod's IP.
+pub(crate) fn is_other_host(address: IpAddr) -> bool {
+    static POD_IP: LazyLock<Option<IpAddr>> = LazyLock::new(pod_ip);
+    let address = address.to_canonical();
+    !address.is_loopback() && Some(address) != *POD_IP
 }
 
 /// Returns the address that binds to all interfaces: `::`, or `0.0.0.0` if the kernel has no IPv6 support.

@@ -114,7 +114,7 @@ impl SocketBuffers {
         Ok(count)
     }
 
-    /// Takes over the reservation with which the socket has connected.
+    /// Takes over the reservation with which a new connection starts.
     pub(crate) fn set_head_start(self: &Arc<Self>, socket: &Arc<TcpStream>, head_start: HeadStart) {
         self.resize(socket, &self.received, |sized, now, _| {
             sized.receive = Some(ReceiveBuffer::with_head_start(socket, head_start, now)?);

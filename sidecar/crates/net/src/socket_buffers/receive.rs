@@ -111,6 +111,11 @@ impl ReceiveBuffer {
         now: Instant,
     ) -> io::Result<Self> {
         let HeadStart { initial_size, reservation } = head_start;
+        // An accepted socket has inherited the listener's small buffer.
+        if socket_recv_buffer_size(socket)? < MAX_INITIAL_SIZE {
+            set_size(socket, MAX_INITIAL_SIZE)?;
+            options::set_window_clamp(socket, MAX_INITIAL_SIZE)?;
+        }
         let buffer = Self::new(socket, reservation.budget(), now)?;
         Ok(Self { initial_size, reservation, ..buffer })
     }

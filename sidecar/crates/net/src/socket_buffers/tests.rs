@@ -116,12 +116,15 @@ fn head_start_lapses_and_is_given_up_while_memory_is_short() {
     let burst: Vec<_> = (0..2000).map_while(|_| reserve()).collect();
     assert!(burst.len() > 100 && BUDGET.reserved() < BUDGET.capacity() / 2, "{}", burst.len());
     drop(burst);
-    let pair = Pair::new(&GROWN, MAX_INITIAL_SIZE);
-    pair.buffers.set_head_start(&pair.socket, reserve().unwrap());
-    assert!(BUDGET.reserved() > 0);
-    for (level, size) in [(MemoryLevel::Normal, MAX_INITIAL_SIZE), (MemoryLevel::High, MIN_INITIAL_SIZE)] {
-        sweep_later(&GROWN, level);
-        assert_eq!((BUDGET.reserved(), pair.size()), (0, size));
+    for size_at_handshake in [MIN_INITIAL_SIZE, MAX_INITIAL_SIZE] {
+        let pair = Pair::new(&GROWN, size_at_handshake);
+        pair.buffers.set_head_start(&pair.socket, reserve().unwrap());
+        assert!(BUDGET.reserved() > 0);
+        for (level, size) in [(MemoryLevel::Normal, MAX_INITIAL_SIZE), (MemoryLevel::High, MIN_INITIAL_SIZE)]
+        {
+            sweep_later(&GROWN, level);
+            assert_eq!((BUDGET.reserved(), pair.size()), (0, size));
+        }
     }
 }
 
