@@ -161,6 +161,11 @@ impl Budget {
         self.free(self.capacity() / 4, 0) == 0
     }
 
+    /// Returns `true` if so little is reserved that a transfer may get a window before it has shown a need for it.
+    pub(super) fn is_lightly_used(&self) -> bool {
+        self.reserved() < self.capacity() / 4
+    }
+
     /// Returns `true` if idle holders keep so much that they should get no more than they need.
     pub(crate) fn is_overcommitted(&self) -> bool {
         self.lapsed.load(Relaxed) > self.share(IDLE_PERCENT)

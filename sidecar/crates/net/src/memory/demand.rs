@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::IDLE_PERIOD;
+use super::{Budget, IDLE_PERIOD};
 
 /// A buffer holds this many round trips of data. A sender in slow start doubles its rate in each, and the
 /// measurement lags by one.
@@ -21,9 +21,11 @@ pub(crate) const EARLY_SIZE: usize = 512 * 1024;
 /// A peer that is closer than this loses next to no time to a small window.
 const NEARBY_ROUND_TRIP: Duration = Duration::from_micros(250);
 /// While the budget is overcommitted, a nearby peer's window grows by a byte for this many that it sends without a
-/// pause, up to the given size.
+/// pause.
 const NEARBY_BYTES_PER_GROWTH: u64 = 16;
-const MAX_NEARBY_SIZE: u64 = 256 * 1024;
+
+/// A gigabit per second, which a distant path is assumed to carry until its rate is measured.
+const ASSUMED_BYTES_PER_MICROSECOND: u128 = 125;
 
 /// The buffer sizes that a transfer can use, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +46,7 @@ pub(crate) struct DemandMeter {
     total: u64,
     /// The total when the transfer was last idle.
     total_at_pause: u64,
+    underused_since: Option<Instant>,
 }
 
 /// Measures bytes per period.
@@ -79,6 +82,7 @@ impl DemandMeter {
             sampled_at: now,
             total: 0,
             total_at_pause: 0,
+            underused_since: None,
         }
     }
 
@@ -90,8 +94,18 @@ impl DemandMeter {
         now >= self.sampled_at + IDLE_PERIOD
     }
 
+    /// Returns `true` if the latest `demand` is far below a buffer's `size`, but has not been for long. Every message
+    /// starts that way, and would lose round trips if its window shrank.
+    pub(crate) fn is_in_lull(&mut self, demand: Demand, size: usize) -> bool {
+        let is_underused = demand.size() < size / 2;
+        self.underused_since = is_underused.then(|| self.underused_since.unwrap_or(self.sampled_at));
+        self.underused_since.is_some_and(|since| self.sampled_at < since + IDLE_PERIOD)
+    }
+
     /// Like [`Self::sample`], for a window that the peer keeps when it is idle. `default_size` is what it would be
     /// without the sidecar.
+    ///
+    /// Each step of a distant peer's window costs a round trip, so it takes a single one while the budget is lightly used.
     ///
     /// A nearby peer, such as the application, can fill thousands of windows faster than memory can be measured. If
     /// idle windows already overcommit it, a message therefore earns that peer much less than a long transfer.
@@ -101,14 +115,19 @@ impl DemandMeter {
         total: u64,
         round_trip: Duration,
         default_size: usize,
-        is_overcommitted: bool,
+        budget: &Budget,
     ) -> Demand {
         let demand = self.sample(now, total, round_trip);
         if !is_nearby(round_trip) {
             let min_needed = if demand.needed < default_size / 8 { 0 } else { default_size };
-            Demand { needed: demand.needed.max(min_needed), ..demand }
-        } else if is_overcommitted {
-            let earned = ((total - self.total_at_pause) / NEARBY_BYTES_PER_GROWTH).min(MAX_NEARBY_SIZE);
+            let path_size = if demand.needed >= default_size && budget.is_lightly_used() {
+                (round_trip.min(IDLE_PERIOD).as_micros() * ASSUMED_BYTES_PER_MICROSECOND) as usize
+            } else {
+                0
+            };
+            Demand { needed: demand.needed.max(min_needed), preferred: demand.preferred.max(path_size) }
+        } else if budget.is_overcommitted() {
+            let earned = (total - self.total_at_pause) / NEARBY_BYTES_PER_GROWTH;
             demand.map(|size| size.min(earned as usize))
         } else {
             demand
@@ -118,7 +137,7 @@ impl DemandMeter {
     /// Returns the demand of a transfer that has moved `total` bytes so far.
     pub(crate) fn sample(&mut self, now: Instant, total: u64, round_trip: Duration) -> Demand {
         if self.is_idle(now) {
-            self.total_at_pause = self.total;
+            (self.total_at_pause, self.underused_since) = (self.total, None);
         }
         (self.sampled_at, self.total) = (now, total);
         let max_needed = (ROUND_TRIPS * (total as usize).saturating_sub(ABSORBED_BYTES)).max(EARLY_SIZE);
@@ -150,6 +169,15 @@ pub(crate) fn is_nearby(round_trip: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::memory::Reservation;
+
+    fn budget_with_idle_holder(overcommits: bool) -> (&'static Budget, Reservation) {
+        let budget = &*Box::leak(Box::new(Budget::new(128 << 20)));
+        let mut idle = budget.reservation();
+        idle.set(if overcommits { budget.capacity() } else { 0 });
+        idle.lapse();
+        (budget, idle)
+    }
 
     #[test]
     fn nearby_messages_earn_no_large_window_while_overcommitted() {
@@ -158,17 +186,49 @@ mod tests {
             [(30, true, false), (30, false, true), (900, true, true)]
         {
             let round_trip = Duration::from_micros(round_trip_micros);
+            let (budget, _idle) = budget_with_idle_holder(is_overcommitted);
             let mut now = Instant::now();
             let mut meter = DemandMeter::new(now, 0);
             let mut largest = 0;
             for message in 0..100 {
                 for total in [message * MESSAGE + 1, (message + 1) * MESSAGE] {
-                    largest =
-                        largest.max(meter.sample_window(now, total, round_trip, 0, is_overcommitted).size());
+                    largest = largest.max(meter.sample_window(now, total, round_trip, 0, budget).size());
                 }
                 now += IDLE_PERIOD;
             }
             assert_eq!(largest as u64 > MESSAGE / 16, grows, "{round_trip:?} {largest}");
+        }
+    }
+
+    #[test]
+    fn long_nearby_transfer_earns_the_usual_window_while_overcommitted() {
+        let [usual, overcommitted] = [false, true].map(|is_overcommitted| {
+            let (budget, _idle) = budget_with_idle_holder(is_overcommitted);
+            let start = Instant::now();
+            let mut meter = DemandMeter::new(start, 0);
+            let sample = |millis| {
+                let now = start + Duration::from_millis(millis);
+                meter.sample_window(now, millis << 20, Duration::from_micros(30), 0, budget)
+            };
+            (1..=20).map(sample).collect::<Vec<_>>().pop()
+        });
+        assert_eq!(overcommitted, usual);
+    }
+
+    #[test]
+    fn lull_ends_only_for_a_transfer_that_stays_slow() {
+        const WINDOW: usize = 4 << 20;
+        const ROUND_TRIP: Duration = Duration::from_millis(50);
+        for (interval_millis, stays_in_lull) in [(100, false), (1500, true)] {
+            let start = Instant::now();
+            let mut meter = DemandMeter::new(start, 0);
+            let sample = |message: u64| {
+                let now = start + Duration::from_millis(message * interval_millis);
+                let demand = meter.sample(now, message * 10_000, ROUND_TRIP);
+                meter.is_in_lull(demand, WINDOW)
+            };
+            let lulls: Vec<_> = (1..=20).map(sample).collect();
+            assert_eq!((lulls[5], lulls[19]), (true, stays_in_lull));
         }
     }
 

@@ -151,12 +151,13 @@ impl ReceiveBuffer {
 
     /// Adapts the buffer after `total` bytes were read. Returns after how many more bytes to call this again.
     pub(super) fn resize(&mut self, socket: &TcpStream, now: Instant, total: u64) -> io::Result<usize> {
-        let is_overcommitted = self.reservation.budget().is_overcommitted();
+        let budget = self.reservation.budget();
         let default_window = MAX_INITIAL_SIZE / OVERHEAD_FACTOR;
-        let demand = self.meter.sample_window(now, total, self.round_trip, default_window, is_overcommitted);
+        let demand = self.meter.sample_window(now, total, self.round_trip, default_window, budget);
         let demand = demand.map(|window| (window * OVERHEAD_FACTOR).min(*KERNEL_MAX_SIZE));
         let window = self.reservation.allowance(demand, self.initial_size) / OVERHEAD_FACTOR;
         let shrunk_window = window.max(MIN_SHRUNK_WINDOW);
+        let is_in_lull = self.meter.is_in_lull(demand, self.window * OVERHEAD_FACTOR);
         if window > self.window && (window >= self.window / 2 * 3 || is_kernel_max(window)) {
             self.set_window(socket, window)?;
             self.reservation.set(self.size.saturating_sub(self.initial_size));
@@ -164,7 +165,7 @@ impl ReceiveBuffer {
             if self.can_shrink(socket, shrink, total)? {
                 self.set_window(socket, shrink.window)?;
             }
-        } else if shrunk_window < self.window / 2 && self.reservation.budget().is_contended() {
+        } else if shrunk_window < self.window / 2 && !is_in_lull && budget.is_contended() {
             options::set_window_clamp(socket, shrunk_window / 2)?;
             self.shrink =
                 Some(PendingShrink { window: shrunk_window, old_window_end: total + self.size as u64 });

@@ -29,6 +29,8 @@ pub struct ConnectionWindows {
     /// The largest window that a stream has needed on this path.
     warm_size: usize,
     warm_starts_left: u8,
+    /// The latest stream whose warm start has counted as a need.
+    warm_lead: Option<StreamId>,
 }
 
 /// The receive window of one stream.
@@ -66,6 +68,7 @@ impl ConnectionWindows {
             next_sweep: connection.now(),
             warm_size: 0,
             warm_starts_left: 0,
+            warm_lead: None,
         }
     }
 
@@ -103,6 +106,7 @@ impl ConnectionWindows {
             if let Some(growth) = &mut window.growth {
                 growth.sweep(connection, has_backlog);
                 self.has_reservations |= growth.reservation.bytes() > 0;
+                self.warm_lead.take_if(|lead| *lead == growth.stream && growth.reservation.bytes() == 0);
             }
         }
     }
@@ -122,8 +126,12 @@ impl ConnectionWindows {
     fn start_warm(&mut self, window: &mut StreamWindow, connection: &mut Connection, stream: StreamId) {
         self.warm_starts_left -= 1;
         let growth = window.growth(self.budget, connection, stream);
-        // The stream may not need it, so it must not take what others do need.
-        let demand = Demand { needed: 0, preferred: self.warm_size };
+        // A stream may not need it, so only one at a time competes with the transfers that do.
+        let is_lead = self.warm_lead.is_none_or(|lead| connection.window_growth(lead) == 0);
+        if is_lead {
+            self.warm_lead = Some(stream);
+        }
+        let demand = Demand { needed: if is_lead { self.warm_size } else { 0 }, preferred: self.warm_size };
         let size = growth.reservation.allowance(demand, connection.initial_window() as usize);
         if size > growth.size(connection) {
             growth.set_size(connection, size, 0);
@@ -153,14 +161,8 @@ impl ConnectionWindows {
         window.total_at_sample = total;
         let growth = window.growth(self.budget, connection, stream);
         let round_trip = connection.round_trip_time();
-        let is_overcommitted = self.budget.is_overcommitted();
-        let demand = growth.meter.sample_window(
-            connection.now(),
-            total,
-            round_trip,
-            MAX_INITIAL_SIZE,
-            is_overcommitted,
-        );
+        let demand =
+            growth.meter.sample_window(connection.now(), total, round_trip, MAX_INITIAL_SIZE, self.budget);
         // A window that falls just short costs a whole round trip.
         let demand = demand.map(|size| size.max(size.next_power_of_two().min(EARLY_SIZE)));
         let mut demand = demand.map(|size| size.min(connection.max_stream_window() as usize));
@@ -172,7 +174,8 @@ impl ConnectionWindows {
         }
         let allowed = growth.reservation.allowance(demand, connection.initial_window() as usize);
         let current = growth.size(connection);
-        let should_shrink = allowed < current / 2 && self.budget.is_contended();
+        let is_in_lull = growth.meter.is_in_lull(demand, current);
+        let should_shrink = allowed < current / 2 && !is_in_lull && self.budget.is_contended();
         let size = if should_shrink || allowed > current + current / 8 { allowed } else { current };
         growth.set_size(connection, size, in_use);
         if growth.reservation.bytes() > 0 {

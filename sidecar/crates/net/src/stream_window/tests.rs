@@ -153,6 +153,28 @@ fn warm_connection_needs_one_round_trip() {
 }
 
 #[test]
+fn first_download_skips_the_small_windows_unless_the_budget_is_in_use() {
+    for (reserved_mib, round_trips) in [(0, 2), (12, 4)] {
+        let mut link = Link::new();
+        let mut others = link.windows.budget.reservation();
+        others.set(reserved_mib * MIB);
+        assert_eq!(link.call(3 * MIB), round_trips, "{reserved_mib}");
+    }
+}
+
+#[test]
+fn warm_call_needs_one_round_trip_beside_a_download_and_a_watch() {
+    let mut link = Link::new();
+    let mut download = link.windows.budget.reservation();
+    download.set(18 * MIB);
+    link.call(MIB);
+    link.request(1, 1);
+    link.run();
+    link.rest();
+    assert_eq!([link.call(MIB), link.call(MIB)], [1, 1]);
+}
+
+#[test]
 fn small_calls_stop_getting_large_windows() {
     let mut link = Link::new();
     link.call(MIB);
