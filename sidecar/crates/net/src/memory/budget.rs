@@ -51,6 +51,8 @@ pub struct Budget {
     headroom: AtomicUsize,
     /// The number of open sockets and streams.
     open: AtomicUsize,
+    /// The number of new sockets that have reserved more than the initial size.
+    head_starts: AtomicUsize,
     has_starved_transfer: AtomicBool,
     /// Keeps the callers of [`Self::reserve_whole`] in order.
     waiters: Mutex<()>,
@@ -67,7 +69,7 @@ pub struct Reservation {
 /// Counts sockets or streams as open until it is dropped.
 #[derive(Debug)]
 pub struct OpenCount {
-    budget: &'static Budget,
+    total: &'static AtomicUsize,
     count: usize,
 }
 
@@ -80,6 +82,7 @@ impl Budget {
             large_reads: AtomicUsize::new(0),
             headroom: AtomicUsize::new(usize::MAX),
             open: AtomicUsize::new(0),
+            head_starts: AtomicUsize::new(0),
             has_starved_transfer: AtomicBool::new(false),
             waiters: Mutex::const_new(()),
         }
@@ -125,9 +128,13 @@ impl Budget {
     }
 
     pub fn count_open(&'static self, count: usize) -> OpenCount {
-        let mut open = OpenCount { budget: self, count: 0 };
-        open.set(count);
-        open
+        OpenCount::new(&self.open, count)
+    }
+
+    /// Returns `None` if a burst of new sockets already has its share, which leaves the rest to running transfers.
+    pub(crate) fn count_head_start(&'static self) -> Option<OpenCount> {
+        let has_room = self.head_starts.load(Relaxed) * MAX_INITIAL_SIZE < self.share(PREFERRED_PERCENT);
+        has_room.then(|| OpenCount::new(&self.head_starts, 1))
     }
 
     pub(super) fn headroom(&self) -> usize {
@@ -250,8 +257,14 @@ impl Drop for Reservation {
 }
 
 impl OpenCount {
+    fn new(total: &'static AtomicUsize, count: usize) -> Self {
+        let mut open = Self { total, count: 0 };
+        open.set(count);
+        open
+    }
+
     pub(crate) fn set(&mut self, count: usize) {
-        update_total(&self.budget.open, &mut self.count, count);
+        update_total(self.total, &mut self.count, count);
     }
 }
 

@@ -17,7 +17,7 @@ use rustix::{
 };
 
 use crate::{
-    memory::{self, Budget, Demand, DemandMeter, MAX_INITIAL_SIZE, Reservation, is_nearby},
+    memory::{self, Budget, Demand, DemandMeter, MAX_INITIAL_SIZE, OpenCount, Reservation, is_nearby},
     options::{self, SocketBuffer},
 };
 
@@ -42,6 +42,8 @@ pub(super) struct ReceiveBuffer {
     round_trip: Duration,
     meter: DemandMeter,
     reservation: Reservation,
+    /// Present until the reservation of a head start lapses.
+    head_start: Option<OpenCount>,
 }
 
 /// Lets a connection start with the kernel's default buffer although many sockets are open. A smaller one costs a
@@ -49,6 +51,7 @@ pub(super) struct ReceiveBuffer {
 pub(crate) struct HeadStart {
     initial_size: usize,
     reservation: Reservation,
+    count: OpenCount,
 }
 
 /// The greater one has the better claim to its size. A distant peer restarts with a small congestion window, but a
@@ -95,11 +98,12 @@ impl HeadStart {
         if initial_size >= MAX_INITIAL_SIZE || !is_remote() {
             return None;
         }
+        let count = budget.count_head_start()?;
         let mut reservation = budget.reservation();
-        let size = reservation.allowance(Demand { needed: 0, preferred: MAX_INITIAL_SIZE }, initial_size);
+        let size = reservation.allowance(Demand { needed: MAX_INITIAL_SIZE, preferred: 0 }, initial_size);
         (size == MAX_INITIAL_SIZE).then(|| {
             reservation.set(size - initial_size);
-            Self { initial_size, reservation }
+            Self { initial_size, reservation, count }
         })
     }
 }
@@ -110,14 +114,14 @@ impl ReceiveBuffer {
         head_start: HeadStart,
         now: Instant,
     ) -> io::Result<Self> {
-        let HeadStart { initial_size, reservation } = head_start;
+        let HeadStart { initial_size, reservation, count } = head_start;
         // An accepted socket has inherited the listener's small buffer.
         if socket_recv_buffer_size(socket)? < MAX_INITIAL_SIZE {
             set_size(socket, MAX_INITIAL_SIZE)?;
             options::set_window_clamp(socket, MAX_INITIAL_SIZE)?;
         }
         let buffer = Self::new(socket, reservation.budget(), now)?;
-        Ok(Self { initial_size, reservation, ..buffer })
+        Ok(Self { initial_size, reservation, head_start: Some(count), ..buffer })
     }
 
     pub(super) fn new(socket: &TcpStream, budget: &'static Budget, now: Instant) -> io::Result<Self> {
@@ -138,6 +142,7 @@ impl ReceiveBuffer {
             round_trip,
             meter: DemandMeter::new(now, 0),
             reservation: budget.reservation(),
+            head_start: None,
         })
     }
 
@@ -182,6 +187,7 @@ impl ReceiveBuffer {
         let is_empty = ioctl_fionread(socket)? == 0;
         if is_empty {
             self.reservation.lapse();
+            self.head_start = None;
         } else {
             self.reservation.renew(self.reservation.size(), usize::MAX);
         }

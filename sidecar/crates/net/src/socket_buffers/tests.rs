@@ -116,6 +116,10 @@ fn head_start_lapses_and_is_given_up_while_memory_is_short() {
     let burst: Vec<_> = (0..2000).map_while(|_| reserve()).collect();
     assert!(burst.len() > 100 && BUDGET.reserved() < BUDGET.capacity() / 2, "{}", burst.len());
     drop(burst);
+    let mut download = BUDGET.reservation();
+    download.set(BUDGET.capacity() / 2);
+    assert!(reserve().is_some(), "a running download should leave room for new connections");
+    drop(download);
     for size_at_handshake in [MIN_INITIAL_SIZE, MAX_INITIAL_SIZE] {
         let pair = Pair::new(&GROWN, size_at_handshake);
         pair.buffers.set_head_start(&pair.socket, reserve().unwrap());
