@@ -22,6 +22,8 @@ const DEFAULT_SIZE: usize = 208 * 1024;
 
 /// Bytes that all idle sessions keep beyond the smallest size, for datagrams that a backend sends unasked.
 static IDLE_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// Bytes that all active sessions have reserved.
+static ACTIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) struct SessionBuffer {
     initial_size: usize,
@@ -31,6 +33,7 @@ pub(super) struct SessionBuffer {
     reservation: Reservation,
     /// Absent while the session is idle.
     open: Option<OpenCount>,
+    active_bytes: usize,
     idle_bytes: usize,
     was_used: bool,
     /// Whether a burst has needed more than the initial size since the session became active.
@@ -51,6 +54,7 @@ impl SessionBuffer {
             size,
             reservation: BUDGET.reservation(),
             open: None,
+            active_bytes: 0,
             idle_bytes: 0,
             was_used: false,
             had_burst: false,
@@ -115,7 +119,7 @@ impl SessionBuffer {
             self.resize(socket, max_size);
         }
         self.open = None;
-        self.reservation.set(0);
+        self.set_active_bytes(0);
         self.set_idle_bytes(self.size.saturating_sub(MIN_INITIAL_SIZE));
         true
     }
@@ -140,12 +144,14 @@ impl SessionBuffer {
     }
 
     fn allowance(&self, preferred: usize) -> usize {
-        self.reservation.allowance(Demand { needed: 0, preferred }, self.initial_size)
+        // Up to a share of the budget, sessions compete for the default size like running transfers.
+        let needed = if ACTIVE_BYTES.load(Relaxed) < BUDGET.capacity() / 4 { DEFAULT_SIZE } else { 0 };
+        self.reservation.allowance(Demand { needed, preferred }, self.initial_size)
     }
 
     fn reserve(&mut self, socket: impl AsFd, size: usize) {
         self.resize(socket, size);
-        self.reservation.set(self.size.saturating_sub(self.initial_size));
+        self.set_active_bytes(self.size.saturating_sub(self.initial_size));
     }
 
     fn resize(&mut self, socket: impl AsFd, size: usize) {
@@ -158,6 +164,11 @@ impl SessionBuffer {
         }
     }
 
+    fn set_active_bytes(&mut self, bytes: usize) {
+        self.reservation.set(bytes);
+        ACTIVE_BYTES.fetch_add(bytes.wrapping_sub(std::mem::replace(&mut self.active_bytes, bytes)), Relaxed);
+    }
+
     fn set_idle_bytes(&mut self, bytes: usize) {
         IDLE_BYTES.fetch_add(bytes.wrapping_sub(std::mem::replace(&mut self.idle_bytes, bytes)), Relaxed);
     }
@@ -165,6 +176,7 @@ impl SessionBuffer {
 
 impl Drop for SessionBuffer {
     fn drop(&mut self) {
+        self.set_active_bytes(0);
         self.set_idle_bytes(0);
     }
 }
@@ -182,5 +194,21 @@ fn max_idle_size(idle_bytes: usize, capacity: usize) -> usize {
         MAX_INITIAL_SIZE
     } else {
         MIN_INITIAL_SIZE
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+
+    use super::*;
+
+    #[test]
+    fn session_starts_with_the_default_size_beside_running_transfers() {
+        let mut transfers = BUDGET.reservation();
+        transfers.set(BUDGET.capacity() / 2);
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        SessionBuffer::new().activate(&socket);
+        assert_eq!(SockRef::from(&socket).recv_buffer_size().unwrap(), DEFAULT_SIZE);
     }
 }
