@@ -144,9 +144,6 @@ async fn connections_survive_dns_failures() {
 async fn connection_flood_leaks_no_fds() {
     let backend = EchoBackend::start().await;
     let mut sidecar = sidecar::start_tcp(&addresses_yaml(&[&backend])).await;
-    let load = TcpLoad::start(sidecar.address, CLIENT_COUNT);
-    load.wait_for_successes(BASELINE_CONNECTIONS).await;
-    load.stop("before").await;
     let fds = settled_fd_count(&sidecar).await;
     for batch in 0..20 {
         let mut connections = Vec::new();
@@ -199,8 +196,12 @@ async fn recovers_from_fd_exhaustion_without_spinning() {
     sidecar::wait_for_fds_at_most(&sidecar, fds).await;
 }
 
-/// Returns the number of open file descriptors once it stops falling.
+/// Returns the number of open file descriptors once it stops falling. It serves connections first, because a listener
+/// may open its reserve descriptor only after the sidecar is ready.
 async fn settled_fd_count(sidecar: &Sidecar) -> usize {
+    let load = TcpLoad::start(sidecar.address, CLIENT_COUNT);
+    load.wait_for_successes(BASELINE_CONNECTIONS).await;
+    load.stop("before").await;
     let mut tick = interval(Duration::from_millis(500));
     let mut last = usize::MAX;
     let mut stable_ticks = 0;
