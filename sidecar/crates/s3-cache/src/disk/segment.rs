@@ -11,7 +11,7 @@ use std::{
     sync::{
         Arc,
         atomic::{
-            AtomicU32, AtomicU64,
+            AtomicBool, AtomicU32, AtomicU64,
             Ordering::{Relaxed, SeqCst},
         },
     },
@@ -45,6 +45,8 @@ pub(super) struct Segment {
     epoch: AtomicU32,
     /// Held while the file is appended to or `known_stamp` is updated.
     stamp_lock: Mutex<()>,
+    /// Set while this process changes the file, but only once it has checked for changes by others.
+    is_changing: AtomicBool,
 }
 
 /// Protects a segment from eviction.
@@ -90,26 +92,33 @@ impl Segment {
             pin_count: AtomicU32::new(0),
             epoch: AtomicU32::new(0),
             stamp_lock: Mutex::new(()),
+            is_changing: AtomicBool::new(false),
         }))
     }
 
     /// Writes `bytes` at `position`, and returns the epoch in which they are known to be intact.
     pub(super) fn append(&self, position: u64, bytes: &[u8]) -> io::Result<u32> {
-        let _guard = self.stamp_lock.lock();
-        let epoch = self.refresh_epoch_while_locked()?;
-        self.file.write_all_at(bytes, position)?;
-        self.length.store(position + bytes.len() as u64, Relaxed);
-        self.known_stamp.store(stamp(&self.file.metadata()?), SeqCst);
-        Ok(epoch)
+        self.change(|| {
+            self.file.write_all_at(bytes, position)?;
+            self.length.store(position + bytes.len() as u64, Relaxed);
+            Ok(())
+        })
     }
 
     /// Frees the blocks that XFS preallocates past the end of the file, because the kubelet counts them.
     pub(super) fn trim(&self) -> io::Result<()> {
+        self.change(|| self.file.set_len(self.file.metadata()?.len())).map(drop)
+    }
+
+    /// Calls `change`, which modifies the file without voiding its verifications. Returns the current epoch.
+    fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<u32> {
         let _guard = self.stamp_lock.lock();
-        self.refresh_epoch_while_locked()?;
-        self.file.set_len(self.file.metadata()?.len())?;
-        self.known_stamp.store(stamp(&self.file.metadata()?), SeqCst);
-        Ok(())
+        let epoch = self.refresh_epoch_while_locked()?;
+        self.is_changing.store(true, SeqCst);
+        let changed = change().and_then(|()| self.file.metadata());
+        let result = changed.map(|metadata| self.known_stamp.store(stamp(&metadata), SeqCst));
+        self.is_changing.store(false, SeqCst);
+        result.map(|()| epoch)
     }
 
     /// Starts a new epoch if another process has modified the file, and returns the current one. Fails with
@@ -138,8 +147,7 @@ impl Segment {
     /// Returns `true` if no other process has modified the file since `epoch`.
     pub(super) fn is_unmodified_since(&self, epoch: u32) -> bool {
         let Ok(metadata) = self.file.metadata() else { return false };
-        // While the lock is held, its holder has just compared the stamp and is about to update it.
-        let is_known = self.stamp_lock.is_locked() || stamp(&metadata) == self.known_stamp.load(SeqCst);
+        let is_known = self.is_changing.load(SeqCst) || stamp(&metadata) == self.known_stamp.load(SeqCst);
         is_known && self.epoch.load(SeqCst) == epoch
     }
 
@@ -217,4 +225,20 @@ impl ExtentSpan {
 fn stamp(metadata: &Metadata) -> u64 {
     let changed_at = metadata.ctime().wrapping_mul(1_000_000_000).wrapping_add(metadata.ctime_nsec());
     changed_at.cast_unsigned() ^ metadata.size().rotate_left(24) ^ metadata.nlink().rotate_right(2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_is_seen_while_a_writer_has_yet_to_check_for_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let segment = Segment::new(0, file.reopen().unwrap(), 0).unwrap();
+        let epoch = segment.append(0, b"intact").unwrap();
+        assert!(segment.is_unmodified_since(epoch));
+        segment.file.set_len(1).unwrap();
+        let _writer = segment.stamp_lock.lock();
+        assert!(!segment.is_unmodified_since(epoch));
+    }
 }
