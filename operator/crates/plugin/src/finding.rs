@@ -26,6 +26,18 @@ impl Finding {
         Self { severity, text: text.into() }
     }
 
+    pub(super) fn ok(text: impl Into<String>) -> Self {
+        Self::new(Severity::Ok, text)
+    }
+
+    pub(super) fn note(text: impl Into<String>) -> Self {
+        Self::new(Severity::Note, text)
+    }
+
+    pub(super) fn error(text: impl Into<String>) -> Self {
+        Self::new(Severity::Error, text)
+    }
+
     pub(super) fn from_problem(problem: &Problem) -> Self {
         let Problem { namespace, title, detail, .. } = problem;
         let place = if namespace.is_empty() { String::new() } else { format!("[{namespace}] ") };
@@ -39,7 +51,7 @@ impl Finding {
 
     /// Creates a note that `subject` could not be checked because an API request failed.
     pub(super) fn unknown(subject: &str, error: &kube::Error) -> Self {
-        Self::new(Severity::Note, format!("{subject}: unknown ({})", format_error_chain(error)))
+        Self::note(format!("{subject}: unknown ({})", format_error_chain(error)))
     }
 }
 

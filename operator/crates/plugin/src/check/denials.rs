@@ -13,12 +13,12 @@ use crate::finding::{Finding, Severity};
 /// Classifies a denial by its message, which is all that the operator reports.
 pub(super) fn describe_denial(namespace: &str, message: &str) -> Finding {
     if message.contains("no SidecarPolicy") {
-        Finding::new(Severity::Ok, "the webhook responds")
+        Finding::ok("the webhook responds")
     } else if message.contains("plaintext ports of this pod cannot be closed") {
-        Finding::new(Severity::Error, format!("new pods in namespace {namespace} are denied: {message}"))
+        Finding::error(format!("new pods in namespace {namespace} are denied: {message}"))
     } else {
         // Real pods may have what the test pod lacks, such as a volume.
-        Finding::new(Severity::Note, format!("a test pod in namespace {namespace} is denied: {message}"))
+        Finding::note(format!("a test pod in namespace {namespace} is denied: {message}"))
     }
 }
 

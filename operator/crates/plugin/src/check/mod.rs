@@ -124,7 +124,7 @@ pub async fn check(args: &CheckArgs, flags: &ConnectionArgs, out: impl Write) ->
             if !matches!(error, ConnectionError::NotConfigured) {
                 let text =
                     format!("the files were checked without the cluster: {}", format_error_chain(&error));
-                findings.push(Finding::new(Severity::Note, text));
+                findings.push(Finding::note(text));
             }
             (findings, workloads)
         }
@@ -174,11 +174,11 @@ async fn check_version(client: &Client) -> Result<Finding, kube::Error> {
     let is_supported =
         version.major != "1" || digits.parse().is_ok_and(|minor: u32| minor >= MIN_MINOR_VERSION);
     Ok(match is_supported {
-        true => Finding::new(Severity::Ok, format!("Kubernetes {}", version.git_version)),
+        true => Finding::ok(format!("Kubernetes {}", version.git_version)),
         false => {
             let text =
                 format!("Kubernetes {}: 1.{MIN_MINOR_VERSION} or newer is required", version.git_version);
-            Finding::new(Severity::Error, text)
+            Finding::error(text)
         }
     })
 }
@@ -193,16 +193,16 @@ async fn check_nodes(client: &Client) -> Finding {
     let total = nodes.len();
     let legacy_nodes = nodes.iter().filter(|node| matches!(node, NodeInfo::LegacyKubelet(_))).count();
     match legacy_nodes {
-        0 => Finding::new(
-            Severity::Ok,
-            format!("{} native sidecars", crds::pluralize(total, "node supports", "nodes support")),
-        ),
+        0 => Finding::ok(format!(
+            "{} native sidecars",
+            crds::pluralize(total, "node supports", "nodes support")
+        )),
         _ => {
             let text = format!(
                 "{legacy_nodes} of {total} nodes are older than 1.29: pods that can be scheduled there get a \
                  regular container (mode Container)"
             );
-            Finding::new(Severity::Note, text)
+            Finding::note(text)
         }
     }
 }
@@ -233,13 +233,10 @@ async fn check_operator(client: &Client, namespace: &str) -> Vec<Finding> {
     let mutating: Vec<String> = mutating.collect();
     if !mutating.is_empty() {
         let text = format!("other webhooks also mutate pods: {}", mutating.join(", "));
-        findings.push(Finding::new(Severity::Note, text));
+        findings.push(Finding::note(text));
     }
     let Some(operator_configurations) = operator_configurations.first() else {
-        findings.push(Finding::new(
-            Severity::Note,
-            "the operator is not installed: helm install sidecar-operator",
-        ));
+        findings.push(Finding::note("the operator is not installed: helm install sidecar-operator"));
         return findings;
     };
     if operator_configurations
@@ -250,7 +247,7 @@ async fn check_operator(client: &Client, namespace: &str) -> Vec<Finding> {
     {
         let text = "the webhook has no caBundle yet: see the operator's log (if cert-manager manages the \
             certificate, it sets the caBundle)";
-        findings.push(Finding::new(Severity::Error, text));
+        findings.push(Finding::error(text));
     }
     findings.push(check_webhook(client, namespace).await);
     let bindings = Api::<ValidatingAdmissionPolicyBinding>::all(client.clone());
@@ -261,11 +258,11 @@ async fn check_operator(client: &Client, namespace: &str) -> Vec<Finding> {
     findings.push(match bindings.list(&ListParams::default()).await {
         Err(error) => Finding::unknown("admission policy that enforces injection", &error),
         Ok(bindings) if bindings.items.iter().any(binds_our_policy) => {
-            Finding::new(Severity::Ok, "a ValidatingAdmissionPolicy enforces sidecar injection")
+            Finding::ok("a ValidatingAdmissionPolicy enforces sidecar injection")
         }
         Ok(_) => {
             let text = "sidecar injection is not enforced: admissionPolicy.enabled is off";
-            Finding::new(Severity::Note, text)
+            Finding::note(text)
         }
     });
     findings
@@ -274,17 +271,16 @@ async fn check_operator(client: &Client, namespace: &str) -> Vec<Finding> {
 /// Tests the webhook by creating a pod in dry-run mode.
 async fn check_webhook(client: &Client, namespace: &str) -> Finding {
     let pod = serde_json::from_value::<Pod>(test_pod("true"));
-    let Ok(pod) = pod else { return Finding::new(Severity::Error, "failed to build the test pod") };
+    let Ok(pod) = pod else { return Finding::error("failed to build the test pod") };
     let dry_run = PostParams { dry_run: true, ..PostParams::default() };
     match Api::<Pod>::namespaced(client.clone(), namespace).create(&dry_run, &pod).await {
-        Ok(pod) if pod.annotations().contains_key(annotations::INJECTED_POLICY) => Finding::new(
-            Severity::Ok,
-            format!("the webhook responds and injects pods in namespace {namespace}"),
-        ),
+        Ok(pod) if pod.annotations().contains_key(annotations::INJECTED_POLICY) => {
+            Finding::ok(format!("the webhook responds and injects pods in namespace {namespace}"))
+        }
         Ok(_) if is_namespace_warn_only(client, namespace).await => {
             check_webhook_in_warn_only_namespace(client, namespace).await
         }
-        Ok(_) => Finding::new(Severity::Note, format!("pods in namespace {namespace} never get a sidecar")),
+        Ok(_) => Finding::note(format!("pods in namespace {namespace} never get a sidecar")),
         Err(kube::Error::Api(status)) if status.message.contains("denied the request") => {
             denials::describe_denial(namespace, &status.message)
         }
@@ -294,7 +290,7 @@ async fn check_webhook(client: &Client, namespace: &str) -> Finding {
                  docs/operations/cluster.md ({})",
                 status.message
             );
-            Finding::new(Severity::Error, text)
+            Finding::error(text)
         }
         Err(error) => Finding::unknown("whether the webhook responds", &error),
     }
@@ -332,27 +328,20 @@ async fn check_webhook_in_warn_only_namespace(client: &Client, namespace: &str) 
     };
     match response {
         Err(error) => Finding::unknown(subject, &error),
-        Ok(response) if !response.status().is_success() => Finding::new(
-            Severity::Note,
-            format!("{subject}: unknown (the API server returned {})", response.status()),
-        ),
+        Ok(response) if !response.status().is_success() => {
+            Finding::note(format!("{subject}: unknown (the API server returned {})", response.status()))
+        }
         Ok(response) => {
             let warnings = response.headers().get_all(WARNING).into_iter();
             let mut warnings = warnings.map(|warning| String::from_utf8_lossy(warning.as_bytes()));
             match warnings.any(|warning| warning.contains(INVALID_INJECT_VALUE)) {
-                true => Finding::new(
-                    Severity::Ok,
-                    format!(
-                        "the webhook responds; in namespace {namespace}, pods that it would deny start with a warning"
-                    ),
-                ),
-                false => Finding::new(
-                    Severity::Error,
-                    format!(
-                        "the webhook does not respond, so pods in namespace {namespace} start without a \
+                true => Finding::ok(format!(
+                    "the webhook responds; in namespace {namespace}, pods that it would deny start with a warning"
+                )),
+                false => Finding::error(format!(
+                    "the webhook does not respond, so pods in namespace {namespace} start without a \
                          sidecar: check that the operator is running"
-                    ),
-                ),
+                )),
             }
         }
     }
@@ -371,9 +360,9 @@ async fn check_permissions(client: &Client, namespace: &str) -> Finding {
     match Api::all(client.clone()).create(&PostParams::default(), &review).await {
         Err(error) => Finding::unknown("your permissions", &error),
         Ok(response) if response.status.as_ref().is_some_and(|status| status.allowed) => {
-            Finding::new(Severity::Ok, format!("you can create policies in namespace {namespace}"))
+            Finding::ok(format!("you can create policies in namespace {namespace}"))
         }
-        Ok(_) => Finding::new(Severity::Note, format!("you cannot create policies in namespace {namespace}")),
+        Ok(_) => Finding::note(format!("you cannot create policies in namespace {namespace}")),
     }
 }
 
@@ -386,11 +375,11 @@ async fn check_captured_names(client: &Client, namespace: &str) -> Vec<Finding> 
         Err(error) => return vec![Finding::unknown("captured names", &error)],
     };
     let text = format!("sidecars in namespace {namespace} capture these names: {captured}");
-    let mut findings = vec![Finding::new(Severity::Ok, text)];
-    let has_no_effect = |why| Finding::new(Severity::Note, format!("capture: Redirect has no effect: {why}"));
+    let mut findings = vec![Finding::ok(text)];
+    let has_no_effect = |why| Finding::note(format!("capture: Redirect has no effect: {why}"));
     findings.extend(redirect_error.map(has_no_effect));
     match captured_names::fetch_bypassed_hostnames(client, namespace).await {
-        Ok(bypassed) => findings.extend(bypassed.into_iter().map(|text| Finding::new(Severity::Note, text))),
+        Ok(bypassed) => findings.extend(bypassed.into_iter().map(|text| Finding::note(text))),
         Err(error) => findings.push(Finding::unknown("names that bypass the sidecar", &error)),
     }
     findings

@@ -46,7 +46,7 @@ impl FileCheck<'_> {
         let files = policies::load_files(self.files)?;
         let previous = policies::load_files(self.previous)?;
         let errors = files.errors.iter().map(ToString::to_string).chain(files.misspelled_kinds());
-        let mut findings: Vec<Finding> = errors.map(|error| Finding::new(Severity::Error, error)).collect();
+        let mut findings: Vec<Finding> = errors.map(|error| Finding::error(error)).collect();
         let has_invalid_policy = !findings.is_empty();
         let unreadable = previous.errors.iter().map(|error| format!("not compared with {error}"));
         findings.extend(unreadable.map(|text| Finding::new(Severity::Warning, text)));
@@ -67,8 +67,7 @@ impl FileCheck<'_> {
         // The forecast lacks the invalid policy, which may be meant for any workload.
         if has_invalid_policy && forecast.workloads.iter().any(|found| !found.is_empty()) {
             forecast.workloads.clear();
-            findings
-                .push(Finding::new(Severity::Note, "workloads are not checked while a policy is invalid"));
+            findings.push(Finding::note("workloads are not checked while a policy is invalid"));
         }
         let predicted = forecast.policies.iter().chain(&forecast.workloads).flatten();
         let hint = self.describe_override(predicted);
@@ -99,7 +98,7 @@ impl FileCheck<'_> {
         findings.extend(hint);
         if findings.is_empty() {
             let text = "these files contain no policies and no opted-in pods";
-            findings.push(Finding::new(Severity::Note, text));
+            findings.push(Finding::note(text));
         }
         Ok((findings, reports))
     }
@@ -139,7 +138,7 @@ impl FileCheck<'_> {
         let names: Vec<String> =
             failing.filter_map(|effect| Some(effect.to_possible_value()?.get_name().to_owned())).collect();
         let text = format!("if this is intended, pass --allow {}", names.join(","));
-        (!names.is_empty()).then(|| Finding::new(Severity::Note, text))
+        (!names.is_empty()).then(|| Finding::note(text))
     }
 }
 
@@ -174,9 +173,9 @@ async fn describe_policy(
     };
     let mut findings = Vec::new();
     if problems.iter().all(|problem| problem.severity != Severity::Error) {
-        findings.push(Finding::new(Severity::Ok, format!("{title} is valid")));
+        findings.push(Finding::ok(format!("{title} is valid")));
         let selector = describe_unmatched_selector(policy, &owner, &files.documents, client).await;
-        problems.extend(selector.map(|text| Finding::new(Severity::Note, text)));
+        problems.extend(selector.map(|text| Finding::note(text)));
     }
     findings.extend(problems.iter().map(|problem| problem.prefixed(&format!("{title}: "))));
     findings
@@ -314,7 +313,7 @@ spec:
             let mut file = tempfile::NamedTempFile::new().unwrap();
             file.write_all(policy.as_bytes()).unwrap();
             let in_cluster = check_files(&[file.path().to_owned()], Some(&mock_cluster(true)), "shop").await;
-            assert_eq!(in_cluster.unwrap(), [Finding::new(Severity::Error, text)]);
+            assert_eq!(in_cluster.unwrap(), [Finding::error(text)]);
         }
     }
 

@@ -57,7 +57,7 @@ pub(crate) async fn check_running(
     findings.extend(unknown);
     findings.extend(observation.unread.iter().map(|(subject, error)| match error {
         kube::Error::Api(status) if status.is_not_found() && subject == POLICIES => {
-            Finding::new(Severity::Note, "the cluster has no SidecarPolicy: its CRD is not installed")
+            Finding::note("the cluster has no SidecarPolicy: its CRD is not installed")
         }
         _ => Finding::unknown(subject, error),
     }));
@@ -94,7 +94,7 @@ async fn predict_replacements(
     }
     objects.has_prediction = inputs.unread.is_empty();
     let unread = inputs.unread.first().filter(|_| !objects.policies.is_empty())?;
-    Some(Finding::new(Severity::Note, format!("some pods may not be replaceable: {}", unread.text)))
+    Some(Finding::note(format!("some pods may not be replaceable: {}", unread.text)))
 }
 
 /// Chooses the pods to query, so that every policy's first pod comes before any policy's second.
@@ -123,8 +123,7 @@ fn summarize_policies(
     if healthy > 0 {
         let place = namespace.map(|namespace| format!(" in namespace {namespace}")).unwrap_or_default();
         let (noun, verb) = if total == 1 { ("policy", "is") } else { ("policies", "are") };
-        findings
-            .push(Finding::new(Severity::Ok, format!("{healthy} of {total} {noun}{place} {verb} healthy")));
+        findings.push(Finding::ok(format!("{healthy} of {total} {noun}{place} {verb} healthy")));
     }
     for policy in policies {
         let Some(found) =
@@ -148,9 +147,9 @@ fn summarize_sidecars(survey: &MeshSurvey, problems: &[Problem], context_flags: 
             "only {responded} of {total} sidecars were queried: `kubectl sidecar status{context_flags}` queries all \
              of them"
         );
-        return Some(Finding::new(Severity::Note, text));
+        return Some(Finding::note(text));
     }
     let text =
         format!("{responded} of {total} sidecars report no problem with their backends or recent calls");
-    (responded > 0 && problems.is_empty()).then(|| Finding::new(Severity::Ok, text))
+    (responded > 0 && problems.is_empty()).then(|| Finding::ok(text))
 }

@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use crate::{
     cluster::listing::{describe_scope, scoped_api},
-    finding::{Finding, Severity},
+    finding::Finding,
     manifests::documents::{Document, all_objects},
 };
 
@@ -49,7 +49,7 @@ fn check_quotas(quotas: &[ResourceQuota], namespace: &str) -> Vec<Finding> {
         let text = format!(
             "a quota in namespace {namespace} counts CPU limits: each sidecar in its scope uses {DEFAULT_CPU_LIMIT} of it"
         );
-        findings.push(Finding::new(Severity::Note, text));
+        findings.push(Finding::note(text));
     }
     for quota in quotas {
         let status = quota.status.clone().unwrap_or_default();
@@ -61,13 +61,13 @@ fn check_quotas(quotas: &[ResourceQuota], namespace: &str) -> Vec<Finding> {
                  sidecar adds {DEFAULT_MEMORY_LIMIT_MIB}Mi, unless its policy sets another limit",
                 quota.name_any()
             );
-            findings.push(Finding::new(Severity::Note, text));
+            findings.push(Finding::note(text));
         }
     }
     if findings.is_empty() {
         let quotas = crds::pluralize(quotas.len(), "quota", "quotas");
         let text = format!("{quotas} in namespace {namespace}, none on CPU or memory limits");
-        findings.push(Finding::new(Severity::Ok, text));
+        findings.push(Finding::ok(text));
     }
     findings
 }
@@ -85,14 +85,11 @@ async fn check_limit_ranges(client: &Client, ranges: Vec<LimitRange>, namespace:
     let settings = InjectSettings::new("", "");
     let violations = |policy: &Arc<SidecarPolicy>| {
         let error = check_limit_range(policy, range, &settings).err()?;
-        Some(Finding::new(Severity::Error, format!("policy {}: {error}", policy.name_any())))
+        Some(Finding::error(format!("policy {}: {error}", policy.name_any())))
     };
     let violations: Vec<Finding> = policies.iter().filter_map(violations).collect();
     if violations.is_empty() {
-        return vec![Finding::new(
-            Severity::Ok,
-            format!("sidecars fit the LimitRanges of namespace {namespace}"),
-        )];
+        return vec![Finding::ok(format!("sidecars fit the LimitRanges of namespace {namespace}"))];
     }
     violations
 }
@@ -183,6 +180,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::finding::Severity;
 
     #[tokio::test]
     async fn reports_quota_usage_and_limit_range_violation() {

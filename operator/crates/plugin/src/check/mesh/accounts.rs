@@ -11,10 +11,7 @@ use kube::{Api, Client, ResourceExt, api::ListParams};
 use operator_injection::inject::select::selector_matches;
 
 use super::pods::{Labels, Manifests};
-use crate::{
-    finding::{Finding, Severity},
-    manifests::documents::all_objects,
-};
+use crate::{finding::Finding, manifests::documents::all_objects};
 
 /// Names that need no ServiceAccount object. Kubernetes creates `default` in every namespace.
 const IMPLICIT_ACCOUNTS: [&str; 2] = ["*", "default"];
@@ -54,7 +51,7 @@ pub(super) async fn check_proposed_accounts(
                 let text = format!(
                     "mesh: ServiceAccount {namespace}/{name} does not exist: create it, or correct its name"
                 );
-                Finding::new(Severity::Error, text)
+                Finding::error(text)
             })),
             Err(error) => {
                 findings.push(Finding::unknown(&format!("ServiceAccounts of namespace {namespace}"), &error))
@@ -85,7 +82,7 @@ async fn check_cluster_servers(
             "mesh: ServiceAccount {name} does not exist in any selected namespace: create it, or correct its name"
         )
     };
-    Ok(missing.into_iter().map(|name| Finding::new(Severity::Error, describe(name))).collect())
+    Ok(missing.into_iter().map(|name| Finding::error(describe(name))).collect())
 }
 
 async fn list_selected_namespaces(

@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 
 use super::{exposure::is_closed, pods::group_by_problem};
 use crate::{
-    finding::{Finding, Severity},
+    finding::Finding,
     manifests::documents::{Document, all_objects},
     output::format_names,
 };
@@ -97,7 +97,7 @@ impl<'a> ApiServerCalls<'a> {
                 "Strict mode rejects the API server's calls for {objects} to Service {service} at port {port} of \
                  {pods}: add {{to: [{account}], ports: [{port}]}} to mesh.open"
             );
-            Finding::new(Severity::Error, text)
+            Finding::error(text)
         });
         errors.chain(unknown.iter().cloned()).collect()
     }

@@ -21,7 +21,7 @@ use self::{
     api_server::ApiServerCalls,
     pods::{CheckedPod, describe_bypasses},
 };
-use crate::finding::{Finding, Severity};
+use crate::finding::Finding;
 
 /// Checks the settings of each meshed namespace. The diagnosis covers what happens to their calls.
 pub(super) async fn check_cluster(client: &Client, survey: &MeshSurvey) -> Vec<Finding> {
@@ -48,7 +48,7 @@ async fn check_namespace(
     let checked: Vec<_> = pods.iter().map(|pod| CheckedPod::with_bypassed_names(pod)).collect();
     let notes =
         describe_bypasses(&Vec::from_iter(&checked)).into_iter().chain(calls::describe_sampling(pods));
-    let mut findings: Vec<_> = notes.map(|text| Finding::new(Severity::Note, text)).collect();
+    let mut findings: Vec<_> = notes.map(|text| Finding::note(text)).collect();
     // An ingress controller that Strict mode already rejects is among the calls.
     findings.extend(exposure::check_exposed_ports(survey, pods, &[]));
     findings.extend(coverage::check_coverage(survey, namespace, pods));

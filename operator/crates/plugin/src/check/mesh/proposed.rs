@@ -87,11 +87,8 @@ pub(crate) async fn check_proposed_policy(
         let prefix = if scope.is_some() { String::new() } else { format!("in namespace {namespace}, ") };
         problems.extend(found.into_iter().map(|finding| finding.prefixed(&prefix)));
     }
-    problems.extend(
-        mesh_warnings(policy, &described)
-            .iter()
-            .map(|warning| Finding::new(Severity::Note, warning.to_string())),
-    );
+    problems
+        .extend(mesh_warnings(policy, &described).iter().map(|warning| Finding::note(warning.to_string())));
     problems
 }
 
@@ -165,20 +162,20 @@ fn check_removal(policy: &SidecarPolicy, inputs: &PredictionInputs, pods: &[Chec
              to Permissive first",
             name_pods(meshed)
         );
-        Finding::new(Severity::Error, text)
+        Finding::error(text)
     } else if filtered.is_empty() {
         let text = format!(
             "mesh is removed: pod {} will use it in Permissive mode, without rules, until restarted",
             name_pods(meshed)
         );
-        Finding::new(Severity::Note, text)
+        Finding::note(text)
     } else {
         let text = format!(
             "mesh is removed, but pod {} will keep its filter and reset the calls of new pods: set mesh.mode to \
              Permissive and restart the pods first",
             name_pods(&filtered)
         );
-        Finding::new(Severity::Error, text)
+        Finding::error(text)
     })
 }
 
@@ -214,9 +211,7 @@ impl NamespaceCheck<'_> {
         for other in self.mesh.namespaces.iter().filter(|other| *other != namespace) {
             match find_exports(other, self.manifests.documents, self.client).await {
                 Some(info) if info.exports_to(namespace) => {}
-                Some(_) => problems.push(Finding::new(
-                    Severity::Note,
-                    format!(
+                Some(_) => problems.push(Finding::note(format!(
                         "mesh.namespaces: namespace {other} does not export its Services to {namespace}: annotate it \
                          with {EXPORT_TO}={namespace}, unless a ReferenceGrant allows access"
                     ),
@@ -225,7 +220,7 @@ impl NamespaceCheck<'_> {
                     let Some(client) = self.client else { continue };
                     if let Ok(None) = Api::<Namespace>::all(client.clone()).get_metadata_opt(other).await {
                         let text = format!("mesh.namespaces: namespace {other} does not exist: correct its name");
-                        problems.push(Finding::new(Severity::Error, text));
+                        problems.push(Finding::error(text));
                     }
                 }
             }
@@ -261,7 +256,7 @@ impl NamespaceCheck<'_> {
                  and restart the pods first",
                 name_pods(&own)
             );
-            problems.push(Finding::new(Severity::Error, text));
+            problems.push(Finding::error(text));
         }
         let members = select_services(self.mesh, self.namespace, &self.services);
         for member in members.iter().filter(|member| member.namespace == self.namespace) {
@@ -274,7 +269,7 @@ impl NamespaceCheck<'_> {
                     name_pods(&servers),
                     member.name
                 );
-                problems.push(Finding::new(Severity::Error, text));
+                problems.push(Finding::error(text));
             }
         }
         problems
@@ -378,5 +373,5 @@ fn check_old_filters(pods: &[&SurveyedPod]) -> Option<Finding> {
          only after a restart",
         format_names(outdated.map(|pod| &pod.workload.name))?
     );
-    Some(Finding::new(Severity::Note, text))
+    Some(Finding::note(text))
 }

@@ -22,7 +22,7 @@ use self::{
     rule::{Isolation, PeerRule, Side},
 };
 use super::pods::group_by_problem;
-use crate::finding::{Finding, Severity};
+use crate::finding::Finding;
 
 const TUNNEL_PORT: RangeInclusive<u16> = MESH_TUNNEL_PORT..=MESH_TUNNEL_PORT;
 const ALL_PORTS: RangeInclusive<u16> = 1..=u16::MAX;
@@ -57,9 +57,7 @@ pub(super) async fn check_network_policies(
             .collect()
     });
     problems
-        .map(|((before, after), pods)| {
-            Finding::new(Severity::Note, format!("NetworkPolicy {before} of {pods}{after}"))
-        })
+        .map(|((before, after), pods)| Finding::note(format!("NetworkPolicy {before} of {pods}{after}")))
         .collect()
 }
 
