@@ -74,6 +74,23 @@ pub(super) struct ConditionUpdates {
     pub ready: ConditionUpdate,
 }
 
+impl ConditionUpdates {
+    /// Sets only the conditions that every policy has.
+    pub(super) fn new([accepted, resolved_refs, programmed, ready]: [ConditionUpdate; 4]) -> Self {
+        Self {
+            accepted,
+            resolved_refs,
+            programmed,
+            unhealthy: None,
+            conflicted: None,
+            enforced: None,
+            mutual_tls: None,
+            effective: None,
+            ready,
+        }
+    }
+}
+
 /// Builds the conditions for `generation`, including the optional `replaced` condition. `lastTransitionTime`
 /// is preserved for each condition whose status is unchanged.
 pub(super) fn build_conditions(
@@ -144,17 +161,7 @@ mod tests {
     fn updates(ready: ConditionStatus, reason: &'static str) -> ConditionUpdates {
         let healthy = ConditionUpdate::new(ConditionStatus::True, "Good", "good");
         let ready = ConditionUpdate::new(ready, reason, "message");
-        ConditionUpdates {
-            accepted: healthy.clone(),
-            resolved_refs: healthy.clone(),
-            programmed: healthy,
-            conflicted: None,
-            unhealthy: None,
-            enforced: None,
-            mutual_tls: None,
-            effective: None,
-            ready,
-        }
+        ConditionUpdates::new([healthy.clone(), healthy.clone(), healthy, ready])
     }
 
     fn timestamp(second: i64) -> Timestamp {

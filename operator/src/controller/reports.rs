@@ -132,17 +132,7 @@ mod tests {
     fn report(ready: ConditionStatus, message: &str, matched: u32) -> PolicyReport {
         let update = |status| ConditionUpdate::new(status, "Reason", message);
         let healthy = update(ConditionStatus::True);
-        let updates = ConditionUpdates {
-            accepted: healthy.clone(),
-            resolved_refs: healthy.clone(),
-            programmed: healthy,
-            conflicted: None,
-            unhealthy: None,
-            enforced: None,
-            mutual_tls: None,
-            effective: None,
-            ready: update(ready),
-        };
+        let updates = ConditionUpdates::new([healthy.clone(), healthy.clone(), healthy, update(ready)]);
         PolicyReport {
             conditions: updates,
             pod_counts: PodCounts { matched, ..PodCounts::default() },

@@ -396,21 +396,9 @@ fn conditions_for_accepted_policy(
                 "configuration and permissions are applied",
             ),
         };
-        return ConditionUpdates {
-            accepted,
-            resolved_refs: ConditionUpdate::new(
-                ConditionStatus::True,
-                "Resolved",
-                "all referenced objects exist and permit the reference",
-            ),
-            programmed,
-            conflicted: None,
-            unhealthy: None,
-            enforced: None,
-            mutual_tls: None,
-            effective: None,
-            ready,
-        };
+        let message = "all referenced objects exist and permit the reference";
+        let resolved_refs = ConditionUpdate::new(ConditionStatus::True, "Resolved", message);
+        return ConditionUpdates::new([accepted, resolved_refs, programmed, ready]);
     };
     let mut messages: Vec<String> = problems.iter().map(|problem| problem.message.clone()).collect();
     let mut message =
@@ -426,17 +414,9 @@ fn conditions_for_accepted_policy(
         ));
         message = "the configuration is applied, in part with previously resolved backends: see ResolvedRefs";
     }
-    ConditionUpdates {
-        accepted,
-        resolved_refs: ConditionUpdate::new(ConditionStatus::False, first.reason, messages.join("; ")),
-        programmed,
-        conflicted: None,
-        unhealthy: None,
-        enforced: None,
-        mutual_tls: None,
-        effective: None,
-        ready: ConditionUpdate::new(ConditionStatus::False, "UnresolvedRefs", message),
-    }
+    let resolved_refs = ConditionUpdate::new(ConditionStatus::False, first.reason, messages.join("; "));
+    let ready = ConditionUpdate::new(ConditionStatus::False, "UnresolvedRefs", message);
+    ConditionUpdates::new([accepted, resolved_refs, programmed, ready])
 }
 
 /// Builds the status report for a ClusterSidecarPolicy that no pod uses.
@@ -457,17 +437,11 @@ pub(super) fn report_without_pods(info: &PolicyInfo, context: &PlanContext) -> P
     let has_mesh = info.policy.as_ref().is_ok_and(|policy| policy.spec.mesh.is_some());
     let waiting =
         "no pod uses the policy: configuration and permissions are created for the first one that does";
-    let updates = ConditionUpdates {
-        accepted: true_condition("Accepted", "the policy is valid"),
-        resolved_refs: ConditionUpdate::new(ConditionStatus::Unknown, NO_PODS_REASON, waiting),
-        programmed: true_condition("NoPods", waiting),
-        conflicted: None,
-        unhealthy: None,
-        enforced: None,
-        mutual_tls: has_mesh.then(|| ConditionUpdate::new(ConditionStatus::Unknown, NO_PODS_REASON, waiting)),
-        effective: None,
-        ready: true_condition("NoPods", waiting),
-    };
+    let unknown = ConditionUpdate::new(ConditionStatus::Unknown, NO_PODS_REASON, waiting);
+    let accepted = true_condition("Accepted", "the policy is valid");
+    let ready = true_condition(NO_PODS_REASON, waiting);
+    let mut updates = ConditionUpdates::new([accepted, unknown.clone(), ready.clone(), ready]);
+    updates.mutual_tls = has_mesh.then_some(unknown);
     PolicyReport { conditions: updates, pod_counts: PodCounts::default(), awaiting_first_poll: false }
 }
 
@@ -494,29 +468,13 @@ pub(super) fn unrecoverable_plan(missing: &[String]) -> ReconcilePlan {
 }
 
 fn rejected_plan(reason: &'static str, message: String, pods: PodCounts) -> ReconcilePlan {
-    let updates = ConditionUpdates {
-        accepted: ConditionUpdate::new(ConditionStatus::False, reason, message),
-        resolved_refs: ConditionUpdate::new(
-            ConditionStatus::Unknown,
-            "NotAccepted",
-            "not evaluated: see Accepted",
-        ),
-        programmed: ConditionUpdate::new(
-            ConditionStatus::False,
-            "NotAccepted",
-            "sidecars keep their current configuration: see Accepted",
-        ),
-        conflicted: None,
-        unhealthy: None,
-        enforced: None,
-        mutual_tls: None,
-        effective: None,
-        ready: ConditionUpdate::new(
-            ConditionStatus::False,
-            "NotAccepted",
-            "the last accepted configuration remains in use: see Accepted",
-        ),
-    };
+    let blocked =
+        |status, text: &str| ConditionUpdate::new(status, "NotAccepted", format!("{text}: see Accepted"));
+    let accepted = ConditionUpdate::new(ConditionStatus::False, reason, message);
+    let resolved_refs = blocked(ConditionStatus::Unknown, "not evaluated");
+    let programmed = blocked(ConditionStatus::False, "sidecars keep their current configuration");
+    let ready = blocked(ConditionStatus::False, "the last accepted configuration remains in use");
+    let updates = ConditionUpdates::new([accepted, resolved_refs, programmed, ready]);
     ReconcilePlan {
         objects_to_apply: Vec::new(),
         objects_to_delete: Vec::new(),
