@@ -87,11 +87,7 @@ fn is_routed_through_sidecar(pod: &PodInfo, name: &TlsOriginatedHost, index: &In
 }
 
 fn explain_bypass(pod: &PodInfo, host: &TlsOriginatedHost) -> String {
-    let skipped = pod
-        .annotations
-        .get(annotations::NOT_INTERCEPTED_HOSTS)
-        .map(|text| BypassedHostname::parse_list(text));
-    let mut skipped = skipped.into_iter().flatten();
+    let mut skipped = BypassedHostname::from_annotations(&pod.annotations).into_iter();
     match skipped.find(|skipped| skipped.name.split(':').next() == Some(&host.short_name)) {
         Some(skipped) => format!(
             "{}. See \"Names that are not captured\" in docs/guides/capturing-services.md",

@@ -1,7 +1,7 @@
 //! Reports pods that bypass their sidecar for a hostname that the policy redirects to it. The webhook records
 //! these hostnames in a pod annotation.
 
-use crds::names::{self, annotations};
+use crds::names;
 use operator_injection::{
     index::{Index, ObjectKey, PodInfo},
     inject::captured::BypassedHostname,
@@ -36,8 +36,7 @@ pub(super) fn bypass_condition(policy: &ObjectKey, index: &Index) -> Option<Cond
 
 /// Returns the first hostname that the webhook could not redirect to this pod's sidecar.
 fn first_bypassed_hostname(pod: &PodInfo) -> Option<BypassedHostname> {
-    let text = pod.annotations.get(annotations::NOT_INTERCEPTED_HOSTS).filter(|_| !pod.terminating)?;
-    BypassedHostname::parse_list(text).into_iter().next()
+    BypassedHostname::from_annotations(&pod.annotations).into_iter().next().filter(|_| !pod.terminating)
 }
 
 #[cfg(test)]
@@ -61,7 +60,7 @@ mod tests {
                 &index,
                 "shop",
                 pod,
-                &[injected, (annotations::NOT_INTERCEPTED_HOSTS, annotation)],
+                &[injected, (names::annotations::NOT_INTERCEPTED_HOSTS, annotation)],
             );
         }
         let condition = bypass_condition(&policy, &index).unwrap();

@@ -2,12 +2,13 @@
 
 use crds::{
     captured::{CapturedPort, INTERCEPTED_PORTS_ENV_VAR},
-    names::{SIDECAR_CONTAINER, annotations},
+    names::SIDECAR_CONTAINER,
 };
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::Value;
 
+use super::workload::metadata_map;
 use crate::inject::captured::{BypassedHostname, SkipReason};
 
 /// The `name:port` pairs whose traffic goes to a pod's sidecar, grouped by how the traffic is redirected.
@@ -43,21 +44,13 @@ pub fn pod_captured_hosts(pod: &Pod) -> PodCapturedHosts {
 /// Lists the hostnames that the policy redirects to the sidecar but that bypass the sidecar in this pod, each
 /// with the reason.
 pub fn bypassed_hostnames(pod: &Pod) -> Vec<String> {
-    let annotation = pod.annotations().get(annotations::NOT_INTERCEPTED_HOSTS);
-    annotation
-        .into_iter()
-        .flat_map(|text| BypassedHostname::parse_list(text))
-        .map(|bypassed| bypassed.describe())
-        .collect()
+    BypassedHostname::from_annotations(pod.annotations()).iter().map(BypassedHostname::describe).collect()
 }
 
 /// Lists the hostnames for which offline injection cannot tell whether their traffic would go to the sidecar,
 /// each with the reason.
 pub fn undetermined_hostnames(pod: &Value) -> Vec<String> {
-    let annotation = pod
-        .pointer("/metadata/annotations")
-        .and_then(|entries| entries.get(annotations::NOT_INTERCEPTED_HOSTS));
-    let entries = annotation.and_then(Value::as_str).map(BypassedHostname::parse_list).unwrap_or_default();
+    let entries = BypassedHostname::from_annotations(&metadata_map(pod, "annotations"));
     let unknown = entries.into_iter().filter(|bypassed| bypassed.reason == SkipReason::Unknown);
     unknown.map(|bypassed| bypassed.describe()).collect()
 }

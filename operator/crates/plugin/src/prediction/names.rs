@@ -3,10 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use crds::{
-    names::annotations,
-    policy::{CaptureMode, CapturedName},
-};
+use crds::policy::{CaptureMode, CapturedName};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use operator_diagnosis::policy_source::{KubePolicySource, PolicySource};
@@ -73,8 +70,7 @@ pub(crate) async fn fetch_bypassed_hostnames(
     let mut examples: Vec<(String, String)> = Vec::new();
     for pod in pods.items.iter().filter(|pod| PodMesh::from_annotations(pod.annotations()).capture.is_none())
     {
-        let annotation = pod.annotations().get(annotations::NOT_INTERCEPTED_HOSTS);
-        for bypassed in annotation.into_iter().flat_map(|text| BypassedHostname::parse_list(text)) {
+        for bypassed in BypassedHostname::from_annotations(pod.annotations()) {
             let description = bypassed.describe();
             if examples.iter().all(|(existing, _)| *existing != description) {
                 examples.push((description, pod.name_any()));

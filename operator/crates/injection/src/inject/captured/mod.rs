@@ -140,6 +140,10 @@ impl BypassedHostname {
         serde_json::from_str(text).unwrap_or_default()
     }
 
+    pub fn from_annotations(all: &BTreeMap<String, String>) -> Vec<Self> {
+        all.get(annotations::NOT_INTERCEPTED_HOSTS).map(|text| Self::parse_list(text)).unwrap_or_default()
+    }
+
     /// Formats the warning for the pod's creator.
     pub fn describe(&self) -> String {
         let Self { name, reason, why } = self;
