@@ -56,6 +56,8 @@ TEST_FLAGS := $(REPORT_TIME) --test-threads=8
 test-%: export GOGC ?= 300
 lint-%: export GOGC ?= 300
 demo: export GOGC ?= 300
+# rustc's allocator is faster with huge pages. Tests must not inherit this, because Redis reads it too.
+build build-tests build-server-tests: export MALLOC_CONF ?= thp:always,metadata_thp:always
 
 .PHONY: test
 test: ## Run the unit, socket, process, chart and API server tests (no root, no cluster)
