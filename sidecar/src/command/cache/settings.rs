@@ -19,6 +19,8 @@ pub(super) struct ListenerCache {
     pub(super) listener: String,
     /// The listener's URL as reached from this host, or `None` for a Unix socket.
     pub(super) url: Option<String>,
+    /// Whether every site replaces a client's signature with the sidecar's own.
+    pub(super) is_signing: bool,
     pub(super) cache_settings: Cache,
 }
 
@@ -31,7 +33,12 @@ pub(super) fn find_caches(
     if config.is_none()
         && let Some(cache) = from_environment(get_env)?
     {
-        return Ok(vec![ListenerCache { listener: "balance".to_owned(), url: None, cache_settings: cache }]);
+        return Ok(vec![ListenerCache {
+            listener: "balance".to_owned(),
+            url: None,
+            is_signing: false,
+            cache_settings: cache,
+        }]);
     }
     let path = config.unwrap_or(Path::new(volumes::CONFIG_PATH));
     let document = match file::read(path) {
@@ -48,6 +55,7 @@ pub(super) fn find_caches(
         ValidatedListener::Http(http) => Some(ListenerCache {
             listener: checked.name().to_owned(),
             url: listener_url(http),
+            is_signing: http.sites.iter().all(|site| site.aws_sigv4.is_some()),
             cache_settings: http.cache.clone()?,
         }),
         _ => None,

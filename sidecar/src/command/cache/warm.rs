@@ -14,7 +14,10 @@ use std::{
 use anyhow::Context;
 use aws_sdk_s3::{
     Client,
-    config::http::{HttpRequest, HttpResponse},
+    config::{
+        Credentials,
+        http::{HttpRequest, HttpResponse},
+    },
     error::{ProvideErrorMetadata, SdkError},
     types::ChecksumMode,
 };
@@ -109,12 +112,19 @@ struct Warmer<'a> {
 impl WarmArgs {
     /// Warms the cache through `endpoint` and returns a summary for the user. Fails if an object stays
     /// uncached, unless it is below the bucket's `minSize`.
-    pub(super) async fn run(&self, endpoint: &str) -> anyhow::Result<String> {
+    pub(super) async fn run(&self, endpoint: &str, is_signing: bool) -> anyhow::Result<String> {
         // Accept the `s3://` prefix that `aws s3` uses.
         let location = self.objects.strip_prefix("s3://").unwrap_or(&self.objects);
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
+        let mut client = s3_client_for_local_listener(endpoint, &self.region);
+        if is_signing {
+            // The SDK needs a key, although the listener replaces the signature.
+            let placeholder = Credentials::new("sidecar", "placeholder", None, None, "sidecar");
+            client =
+                Client::from_conf(client.config().to_builder().credentials_provider(placeholder).build());
+        }
         let warmer = Warmer {
-            client: s3_client_for_local_listener(endpoint, &self.region),
+            client,
             endpoint,
             host: self.host.as_deref(),
             bucket,

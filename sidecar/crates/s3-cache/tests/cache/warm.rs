@@ -41,6 +41,24 @@ async fn warmed_object_is_hit_for_proxy_client_that_wants_checksums() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn warm_needs_no_credentials_if_listener_signs() {
+    let origin = MockOrigin::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let key = directory.path().join("key");
+    std::fs::write(&key, "key").unwrap();
+    let signing = json!({"region": "us-east-1", "accessKeyFile": key, "secretKeyFile": key});
+    let sites = json!([{"name": "a", "backends": [{"addresses": [origin.address]}], "awsSigv4": signing}]);
+    let cache = json!({"local": {"directory": directory.path()}, "timeout": "20s"});
+    let sidecar = Sidecar::with_config(|port| {
+        json!({"http": [{"name": "s3", "port": port, "sites": sites, "cache": cache}]}).to_string()
+    });
+    origin.put("/data/a", "content", "no-cache");
+    let command = format!("cache warm data --config {}", sidecar.config_path().display());
+    let output = run_cli(&command, &[("AWS_EC2_METADATA_DISABLED", "true")]).await;
+    assert_eq!(status_and_output(&output), (true, "s3: 1 object is cached".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn warm_fails_if_objects_evict_each_other() {
     let origin = MockOrigin::start().await;
     let directory = tempfile::tempdir().unwrap();
