@@ -79,6 +79,9 @@ fn run_plugin(PluginCli { command, connection }: PluginCli) -> anyhow::Result<Ex
             let session = build_runtime()?.block_on(plugin::KvSession::open(args, &connection, notes))?;
             return Ok(session.run()?);
         }
+        PluginCommand::Cache(args) => {
+            build_runtime()?.block_on(plugin::cache(&args, &connection, out, notes))?
+        }
         PluginCommand::Log(args) => {
             build_runtime()?.block_on(plugin::set_log_level(&args, &connection, out, notes))?
         }

@@ -2,6 +2,7 @@
 //! line is also defined here, but `run` is implemented in the `operator` crate.
 
 mod arguments;
+mod cache;
 mod check;
 mod cluster;
 mod completion;
@@ -29,6 +30,7 @@ mod traffic;
 pub use arguments::{
     AutoMode, Cli, Command, LogFormat, LogLevel, ManifestArgs, OfflineArgs, RunArgs, StatusArgs,
 };
+pub use cache::{CacheArgs, cache};
 pub use check::{CheckError, check};
 pub use cluster::connection::{ConnectionArgs, ConnectionError};
 pub use cluster::error::ClusterError;

@@ -7,8 +7,8 @@ use crds::units::{Duration, ValueError};
 use top_view::DisplayArgs;
 
 use super::{
-    DashboardArgs, EdgesArgs, KvArgs, LogLevel, ManifestArgs, OfflineArgs, StatArgs, StatusArgs, SuggestArgs,
-    TapArgs,
+    CacheArgs, DashboardArgs, EdgesArgs, KvArgs, LogLevel, ManifestArgs, OfflineArgs, StatArgs, StatusArgs,
+    SuggestArgs, TapArgs,
     arguments::{AutoMode, OFFLINE_SIDECAR_IMAGE},
     cluster::connection::ConnectionArgs,
     help::WithExamples,
@@ -133,6 +133,13 @@ pub enum PluginCommand {
         ("Restore them", "kubectl sidecar kv import deploy/web backup.jsonl"),
     ])]
     Kv(KvArgs),
+    /// Inspect, fill or empty the S3 cache of a whole group
+    #[command(examples = &[
+        ("Show how full each member is", "kubectl sidecar cache status s3-cache -n analytics"),
+        ("Load a table with a reader's AWS role", "kubectl sidecar cache warm s3-cache lake/sales/ --through deploy/trino"),
+        ("Delete all cached data", "kubectl sidecar cache purge s3-cache"),
+    ])]
+    Cache(CacheArgs),
     /// Set the log level of a running pod's sidecar
     #[command(examples = &[("Turn on debug logging", "kubectl sidecar log web-0 --level debug")])]
     Log(LogArgs),

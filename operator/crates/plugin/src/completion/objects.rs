@@ -29,6 +29,7 @@ pub(super) async fn list_names(id: &str, prefix: &str, flags: &ConnectionArgs) -
             list(Api::all_with(connect(flags).ok()?.client, &ApiResource::erase::<Namespace>(&()))).await
         }
         "reference" => list_references(&POD.api_resource(), prefix, flags).await,
+        "cache_group" => list_in_namespace(&ApiResource::erase::<SidecarPolicy>(&()), flags).await,
         "to" => list_in_namespace(&ApiResource::erase::<Service>(&()), flags).await,
         "from" => list_in_namespace(&ApiResource::erase::<ServiceAccount>(&()), flags).await,
         "filter" => list_references(&ApiResource::erase::<SidecarPolicy>(&()), prefix, flags).await,

@@ -15,6 +15,7 @@ async fn candidates(line: &str) -> String {
 async fn completes_subcommands_flags_and_values() {
     for (line, expected) in [
         ("st", "status stat :4"),
+        ("cache w", "warm :4"),
         ("edges -o a", "allow :4"),
         ("tap web --me", "--method :4"),
         ("-n status to", "top :4"),

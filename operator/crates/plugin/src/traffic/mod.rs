@@ -4,7 +4,7 @@ mod allow;
 mod edges;
 mod paths;
 mod stat;
-mod table;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
 mod window;

@@ -15,16 +15,16 @@ const UNSHORTENED_TITLE: &str = "SECURITY";
 /// This column appears only if a row has a value for it.
 const OMITTED_IF_EMPTY_TITLE: &str = "ERRORS";
 
-pub(super) struct Table<'a> {
-    pub(super) titles: &'a [&'a str],
+pub(crate) struct Table<'a> {
+    pub(crate) titles: &'a [&'a str],
     /// The columns that a narrow terminal may hide, least important first.
-    pub(super) optional: &'a [&'a str],
-    pub(super) max_width: Option<usize>,
+    pub(crate) optional: &'a [&'a str],
+    pub(crate) max_width: Option<usize>,
 }
 
 impl Table<'_> {
     /// Writes aligned columns. Empty cells are shown as `-`, and cells without a title are left out.
-    pub(super) fn write<const N: usize>(
+    pub(crate) fn write<const N: usize>(
         &self,
         out: &mut dyn Write,
         rows: impl Iterator<Item = [String; N]>,

@@ -124,6 +124,10 @@ impl ConnectionArgs {
         non_empty(&self.kubeconfig)
     }
 
+    pub(crate) fn with_default_timeout(&self, timeout: Duration) -> Self {
+        Self { request_timeout: self.request_timeout.or(Some(timeout)), ..self.clone() }
+    }
+
     pub(super) fn request_timeout(&self) -> Option<Duration> {
         Some(self.request_timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT)).filter(|timeout| !timeout.is_zero())
     }
