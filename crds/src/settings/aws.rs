@@ -44,6 +44,11 @@ pub struct AwsSigv4Settings<K> {
         extend("x-kubernetes-list-type" = "set")
     )]
     pub client_endpoints: Vec<String>,
+
+    /// Makes the site the pod's own S3 endpoint. Requests are never signed with the node's role or an AWS
+    /// profile, presigned URLs are signed again, and buckets in other AWS regions are found.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub as_pod: bool,
 }
 
 impl<K> AwsSigv4Settings<K> {
@@ -55,6 +60,7 @@ impl<K> AwsSigv4Settings<K> {
             keys,
             unsigned_payload: false,
             client_endpoints: Vec::new(),
+            as_pod: false,
         }
     }
 
@@ -71,7 +77,7 @@ impl<K> AwsSigv4Settings<K> {
         let service = service.clone();
         let unsigned_payload = *unsigned_payload;
         let client_endpoints = self.client_endpoints.clone();
-        AwsSigv4Settings { region, service, keys, unsigned_payload, client_endpoints }
+        AwsSigv4Settings { region, service, keys, unsigned_payload, client_endpoints, as_pod: self.as_pod }
     }
 }
 

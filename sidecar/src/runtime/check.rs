@@ -12,7 +12,7 @@ use sidecar_core::{
     config::{LineIndex as FileLines, Problem, RuntimeConfig, ValidatedListener},
     telemetry::{log_writer::AccessLogWriter, spans::SpanExporters},
 };
-use sidecar_http_balancer::{CacheRegistry, HttpChallenge, SharedServices};
+use sidecar_http_balancer::{CacheRegistry, HttpChallenge, SharedServices, SigningServices};
 use sidecar_kv_server as kv;
 use sidecar_net::{ListenerEndpoint, tls::TlsStore};
 use sidecar_s3_cache::{Cache, DiskSettings, credentials};
@@ -34,6 +34,7 @@ pub fn validate_files(text: &str, config: &RuntimeConfig) -> io::Result<Vec<Prob
         exporters: SpanExporters::default(),
         caches: CacheRegistry::default(),
         acme_challenge: HttpChallenge::default(),
+        signing: SigningServices::default(),
     };
     let tls = TlsStore::default();
     let checks = HealthChecks::default();

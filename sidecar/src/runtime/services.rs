@@ -86,6 +86,7 @@ impl Services {
         tasks.spawn(tls.clone().watch_files());
         let dns = Arc::new(SystemDns::default());
         let (shared, output) = start_http_services(registry, &tls, &dns, tasks)?;
+        let credentials = Arc::clone(&shared.signing.credentials);
         let challenge = shared.acme_challenge.clone();
         let certificates = CertificateManager::register(registry, tls.clone(), dns.clone(), challenge);
         tasks.spawn(certificates.clone().run());
@@ -106,7 +107,6 @@ impl Services {
                 .with_locality(options.locality.clone())
                 .with_tunnels(mesh.as_ref().map(|mesh| Arc::clone(mesh.state().tunnel_client())));
         let listeners = ListenerManager::new(workers, discovery, metrics, tls.clone(), shared, mesh, &state);
-        let credentials = Arc::default();
         let platform = PlatformCheck::start(options.mesh.as_ref().map(|mesh| mesh.capture));
         Ok(Self {
             state,
@@ -132,6 +132,7 @@ impl Services {
     ) -> Result<RuntimeConfig, String> {
         self.cluster.set_relay_url(config.identity().and_then(|identity| identity.relay.as_ref()));
         self.identity.configure(config.identity(), config.needs_identity() || self.listeners.mesh.is_some());
+        self.credentials.apply_settings(config.aws_credentials());
         let config = self.listeners.apply_mesh(config);
         let failures = self.listeners.apply(&config).await;
         if is_failure_fatal && !failures.is_empty() {
@@ -145,7 +146,6 @@ impl Services {
         let store = self.listeners.kv_service().shared_store();
         let store = store.map(|store| Arc::clone(store) as Arc<dyn KeyValueSource>);
         self.files.apply(config.files(), store.as_ref());
-        self.credentials.apply_settings(config.aws_credentials());
         self.certificates.configure(&config);
         Ok(config)
     }
@@ -270,7 +270,11 @@ fn start_http_services(
     let caches = http::CacheRegistry::new(CacheStoreMetrics::register(registry));
     let acme_challenge = http::HttpChallenge::default();
     let output = BufferedOutput { caches: caches.clone(), log_writer: log_writer.clone(), span_exports };
-    Ok((http::SharedServices { log_writer, credential_stores, exporters, caches, acme_challenge }, output))
+    let signing = http::SigningServices { credentials: Arc::default(), dns: dns.clone() };
+    Ok((
+        http::SharedServices { log_writer, credential_stores, exporters, caches, acme_challenge, signing },
+        output,
+    ))
 }
 
 /// Returns the identity's paths. If the configuration is a mounted ConfigMap, the CA bundle is next to it.

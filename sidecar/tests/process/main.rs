@@ -24,6 +24,7 @@ mod loops;
 mod mesh_lookups;
 mod metrics;
 mod platform;
+mod pod_identity;
 mod problems;
 mod redirect;
 mod redirect_transparent;

@@ -26,5 +26,6 @@ pub use cache::CacheRegistry;
 pub use filters::{Filters, HttpChallenge, SharedServices};
 pub use server::metric_groups;
 pub use server::{HttpMetrics, Listener, ListenerResources};
+pub use sign::SigningServices;
 
 pub use sidecar_core::balance::SiteInput;

@@ -147,6 +147,18 @@ impl<D: Default> Backend<D> {
         }
     }
 
+    /// Creates a stand-in for requests that this backend refers to `host`. It has the same ID, so that its attempts
+    /// count towards a request's limits, but its failures do not affect this backend's health.
+    pub fn for_other_host(&self, host: &str, addresses: &[Address]) -> Option<Self> {
+        let (address, alternates) = addresses.split_first()?;
+        let tls = self.tls.as_ref().map(|peer| TlsPeer::for_host(Arc::clone(peer.client()), host));
+        let shared = Arc::clone(&self.shared);
+        let backend =
+            Self::new(Arc::clone(&self.site), address.clone(), tls, shared, LatencyEstimate::default())
+                .with_alternate_addresses(Some(alternates.into()));
+        Some(Self { id: self.id, host: Some(host.into()), protocol: self.protocol, ..backend })
+    }
+
     /// Sets the other addresses of the same server.
     pub(super) fn with_alternate_addresses(self, alternate_addresses: Option<Arc<[Address]>>) -> Self {
         let is_local = self.is_on_this_host

@@ -15,6 +15,7 @@ mod local_endpoints;
 pub(super) mod mesh_access;
 mod mesh_stats;
 mod outcome;
+pub(super) mod presigned_url;
 mod rate_limit;
 pub(super) mod sidekick_page;
 pub(super) mod trace;
@@ -58,7 +59,7 @@ use super::{
     retry::RetryPolicy,
     route::{ListenerRoutes, RequestMatcher, RoutingSnapshot},
     settings::ListenerSettings,
-    sign::{FillKey, SiteSigners},
+    sign::{FillKey, SigningServices, SiteSigners},
     upstream::Upstream,
 };
 
@@ -67,7 +68,7 @@ use super::{
 type Filter = for<'a> fn(&'a Filters, &mut FilterContext<'_>) -> FilterAction<'a>;
 
 /// The filters in execution order. The first one that responds ends the chain.
-const FILTER_CHAIN: [Filter; 11] = [
+const FILTER_CHAIN: [Filter; 12] = [
     |_, context| mesh_access::on_request(context),
     |filters, context| acme_challenge::on_request(&filters.acme_challenge, context),
     |filters, context| client_address::on_request(&filters.trusted_proxies, context),
@@ -76,6 +77,7 @@ const FILTER_CHAIN: [Filter; 11] = [
     |filters, context| filters.rate_limits.on_authenticated_request(context),
     |filters, context| trace::on_request(filters.tracing.as_ref(), filters.span_export.is_some(), context),
     |_, context| local_endpoints::on_request(context),
+    |filters, context| presigned_url::on_request(filters.signers(), context),
     |_, context| body_size::on_request(context),
     |_, context| client_id::on_request(context),
     |_, context| forwarded_headers::on_request(context),
@@ -161,6 +163,7 @@ pub struct SharedServices {
     pub exporters: SpanExporters,
     pub caches: CacheRegistry,
     pub acme_challenge: HttpChallenge,
+    pub signing: SigningServices,
 }
 
 /// The filters of a listener.
@@ -222,8 +225,9 @@ impl Filters {
         let route_tables =
             routing.into_iter().flatten().map(Arc::new).chain(previous_tables.iter().map(Arc::clone));
         let needs_signing = config.sites.iter().any(|site| site.aws_sigv4.is_some());
-        let signers =
-            needs_signing.then(|| SiteSigners::new(config, previous.and_then(Self::signers))).transpose();
+        let signers = needs_signing
+            .then(|| SiteSigners::new(config, &services.signing, previous.and_then(Self::signers)))
+            .transpose();
         let signers = signers.unwrap_or_else(|errors| {
             problems.extend(errors);
             None

@@ -64,6 +64,9 @@ pub(super) fn for_rejection(rejection: &Rejection) -> Option<Cause> {
         Rejection::AuthUnavailable(_) => {
             undelivered("authentication is unavailable", "see the sidecar's log for the cause")
         }
+        Rejection::NoAwsCredentials { .. } => {
+            undelivered("the sidecar has no AWS credentials to sign with", "see the body of the response")
+        }
         Rejection::Overloaded => Cause::for_overload(),
     })
 }

@@ -24,7 +24,7 @@ use crate::{
     cache,
     filters::{
         AuthorizedRequest, FilterAction, FilterContext, FilterResponse, Filters, HeaderChanges,
-        access_log::RequestLog, mesh_access,
+        access_log::RequestLog, mesh_access, presigned_url,
     },
     metrics::ProtectiveLimit,
     route::{CorsPolicy, RequestView, Route, RouteDecision, RoutedRequest},
@@ -120,8 +120,9 @@ async fn handle_request(
 ) -> NextAction {
     let RequestBuffers { request, response, changes } = buffers;
     mesh_access::decline_optional_upgrade(&connection.downstream.context.peer, request);
-    let request = &*request;
     let filters = worker.filters();
+    presigned_url::remove_signature(filters.signers(), request);
+    let request = &*request;
     let settings = worker.settings();
     let generation = worker.auth_generation();
     let peer = Rc::clone(&connection.downstream.context.peer);

@@ -17,8 +17,8 @@ const TOP_LEVEL_DOMAINS: [&str; 10] =
 /// Replacements for the host and the path of a request.
 #[derive(Debug, Default)]
 pub(crate) struct SignedAddress {
-    host: Option<String>,
-    path: Option<Vec<u8>>,
+    pub(super) host: Option<String>,
+    pub(super) path: Option<Vec<u8>>,
 }
 
 /// The names under which clients reach S3 through a listener.
@@ -170,13 +170,13 @@ fn backend_host<D>(backend: &Backend<D>, requested: &str) -> Option<String> {
 }
 
 /// Returns the lowercase name in a `Host` header, without a port or a trailing dot.
-fn host_name(host: &str) -> String {
+pub(super) fn host_name(host: &str) -> String {
     let name = host.rsplit_once(':').filter(|_| !host.ends_with(']')).map_or(host, |(name, _)| name);
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
 /// Returns the labels of `name` that precede `domain`, which are empty if the two are equal.
-fn subdomain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
+pub(super) fn subdomain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     let prefix = name.strip_suffix(domain)?;
     if prefix.is_empty() { Some(prefix) } else { prefix.strip_suffix('.') }
 }

@@ -20,7 +20,7 @@ use sidecar_core::balance::stable_hash;
 use sidecar_http_types::message::RequestHead;
 use sidecar_net::limits::LogThrottle;
 
-use super::{Sigv4Signer, SiteSigners};
+use super::{SigningServices, Sigv4Signer, SiteSigners};
 
 /// How long after the start reads wait for the key. Assuming a role takes a moment, and a new file must settle.
 const MAX_STARTUP_WAIT: Duration = Duration::from_secs(3);
@@ -54,10 +54,14 @@ impl FillKey {
         if let Some(previous) = previous.filter(is_same) {
             return Ok(Arc::clone(previous));
         }
-        let signer = Sigv4Signer::new(format!("listener {listener} cache.fill"), &settings)?;
+        let signer = Sigv4Signer::new(
+            format!("listener {listener} cache.fill"),
+            &settings,
+            &SigningServices::default(),
+        )?;
         Ok(Arc::new(Self {
             listener: listener.to_owned(),
-            signers: SiteSigners { sites: Vec::new(), fill: Some(Arc::new(signer)) },
+            signers: SiteSigners { fill: Some(Arc::new(signer)), ..SiteSigners::default() },
             created_at: Instant::now(),
             suspended_at: Map::new(MAX_SUSPENDED_BUCKETS),
             last_problem: Mutex::default(),
@@ -109,7 +113,7 @@ impl FillKey {
     /// Returns a warning if the key is unusable. Reads still succeed without it.
     pub(crate) fn problem(&self) -> Option<SidecarProblem> {
         let credentials = &self.signers.fill.as_ref()?.credentials;
-        let cause = match credentials.last_error().filter(|_| credentials.current().is_none()) {
+        let cause = match credentials.failure() {
             Some(error) => Problem::new(
                 format!("cache.fill of listener {} has no credentials: {error}", self.listener),
                 "give it a key, or give the pod an AWS identity",

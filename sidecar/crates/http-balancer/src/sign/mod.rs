@@ -1,13 +1,15 @@
 //! Signs requests with AWS Signature Version 4, using the credentials of the target site.
 //!
 //! The signature covers `Host`, `Content-Type` and the `x-amz-*` headers; proxies may change the others. A
-//! presigned URL is forwarded unchanged.
+//! presigned URL is forwarded unchanged, unless a filter has removed its signature.
 
 mod addressing;
 mod fill_key;
+mod regions;
 
 use std::{
     borrow::Cow,
+    fmt,
     sync::{
         Arc,
         atomic::{AtomicI64, Ordering::Relaxed},
@@ -23,16 +25,24 @@ use aws_sigv4::{
     },
     sign::v4,
 };
-use crds::config::{AwsSigv4, HttpListener};
+use crds::{
+    config::{AwsSigv4, HttpListener},
+    diagnosis::{Code, SidecarProblem},
+};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use sha2::{Digest, Sha256};
 use sidecar_base::problem::Problem;
 use sidecar_core::balance::Backend;
-use sidecar_http_types::message::{BadRequest, Framing, RequestEdits, RequestHead, ResponseHead};
-use sidecar_s3_cache::credentials::{self, RefreshingCredentials};
+use sidecar_http_types::{
+    message::{BadRequest, Framing, RequestEdits, RequestHead, ResponseHead},
+    reply::Rejection,
+};
+use sidecar_net::dns::SystemDns;
+use sidecar_s3_cache::credentials::{CredentialsEndpoint, Principal, SigningCredentials};
 
-use self::addressing::S3Endpoints;
-pub(super) use self::{addressing::SignedAddress, fill_key::FillKey};
+use self::{addressing::S3Endpoints, regions::BucketRegions};
+pub(super) use self::{addressing::SignedAddress, fill_key::FillKey, regions::Destination};
+use crate::stream::ChunkSigner;
 
 /// Characters that are percent-encoded in the canonical path.
 const PATH_ENCODE_SET: &AsciiSet =
@@ -46,10 +56,26 @@ const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOCK_SKEW_THRESHOLD_SECS: i64 = 60;
 
 const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
+const SIGNED_CHUNKS: [&str; 2] =
+    ["STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"];
 const PAYLOAD_HEADER: &str = "x-amz-content-sha256";
 
 /// The signing name of VPC Lattice, which accepts only unsigned payloads.
 const VPC_LATTICE: &str = "vpc-lattice-svcs";
+
+/// Services shared by the signers of all listeners.
+#[derive(Clone, Default)]
+pub struct SigningServices {
+    pub credentials: Arc<CredentialsEndpoint>,
+    /// Resolves the endpoints of other regions.
+    pub dns: Arc<SystemDns>,
+}
+
+impl fmt::Debug for SigningServices {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SigningServices").finish_non_exhaustive()
+    }
+}
 
 /// The signers of a listener, by site name.
 #[derive(Debug, Default)]
@@ -57,6 +83,9 @@ pub(super) struct SiteSigners {
     sites: Vec<SignedSite>,
     /// The signer of a [`FillKey`], which applies to every site and keeps the client's host.
     fill: Option<Arc<Sigv4Signer>>,
+    is_pod_endpoint: bool,
+    /// Whether the listener's cache serves other pods, which sign for themselves.
+    has_readers: bool,
 }
 
 #[derive(Debug)]
@@ -71,9 +100,19 @@ struct SignedSite {
 #[derive(Debug)]
 pub(super) struct Sigv4Signer {
     settings: AwsSigv4,
-    credentials: RefreshingCredentials,
+    credentials: SigningCredentials,
+    /// Set if requests follow their bucket to its region.
+    pub(super) regions: Option<BucketRegions>,
+    pub(super) services: SigningServices,
     /// How far the service's clock is ahead of ours. Negative if it is behind.
     clock_skew_secs: AtomicI64,
+}
+
+/// The header lines that sign a request, and the signer for its body if that has signed chunks.
+#[derive(Debug, Default)]
+pub(super) struct Signature {
+    pub(super) lines: Vec<u8>,
+    pub(super) chunks: Option<ChunkSigner>,
 }
 
 /// How the request body is represented in the signature.
@@ -88,7 +127,11 @@ pub(super) enum PayloadHash<'a> {
 
 impl SiteSigners {
     /// Builds the signers, reusing those from `previous` whose settings are unchanged.
-    pub(super) fn new(listener: &HttpListener, previous: Option<&Self>) -> Result<Self, Vec<Problem>> {
+    pub(super) fn new(
+        listener: &HttpListener,
+        services: &SigningServices,
+        previous: Option<&Self>,
+    ) -> Result<Self, Vec<Problem>> {
         let mut signers = Vec::new();
         let mut problems = Vec::new();
         for (index, site) in listener.sites.iter().enumerate() {
@@ -96,8 +139,12 @@ impl SiteSigners {
             let existing = previous.and_then(|previous| previous.for_site(&site.name));
             let signer = match existing.filter(|existing| existing.settings == *settings) {
                 Some(existing) => Ok(Arc::clone(existing)),
-                None => Sigv4Signer::new(format!("listener {} site {}", listener.name, site.name), settings)
-                    .map(Arc::new),
+                None => Sigv4Signer::new(
+                    format!("listener {} site {}", listener.name, site.name),
+                    settings,
+                    services,
+                )
+                .map(Arc::new),
             };
             match signer {
                 Ok(signer) => signers.push(SignedSite {
@@ -108,7 +155,36 @@ impl SiteSigners {
                 Err(problem) => problems.push(problem.with_path_prefix(&format!("sites[{index}].awsSigv4"))),
             }
         }
-        if problems.is_empty() { Ok(Self { sites: signers, fill: None }) } else { Err(problems) }
+        if !problems.is_empty() {
+            return Err(problems);
+        }
+        let group = listener.cache.as_ref().and_then(|cache| cache.group.as_ref());
+        Ok(Self {
+            is_pod_endpoint: signers.iter().filter(|site| site.signer.is_pod()).count()
+                == listener.sites.len(),
+            has_readers: group.is_some_and(|group| !group.readers.is_empty()),
+            sites: signers,
+            fill: None,
+        })
+    }
+
+    /// Returns `true` if all sites sign as the pod.
+    pub(super) fn is_pod_endpoint(&self) -> bool {
+        self.is_pod_endpoint
+    }
+
+    /// Returns `true` if all sites sign as the pod, and none has credentials.
+    pub(super) fn lacks_pod_credentials(&self) -> bool {
+        self.is_pod_endpoint && self.sites.iter().all(|site| site.signer.credentials.current().is_none())
+    }
+
+    /// Returns an error if a site cannot sign as the pod.
+    pub(super) fn problem(&self, subject: &str) -> Option<SidecarProblem> {
+        let signers = self.sites.iter().map(|site| &site.signer);
+        let problem = signers
+            .filter(|signer| signer.is_pod() && (!self.has_readers || signer.credentials.has_identity()))
+            .find_map(|signer| Some(signer.explain(&signer.credentials.failure()?)))?;
+        Some(problem.into_status(Code::CredentialsUnavailable, subject))
     }
 
     /// Returns the site's signer, or `None` if its requests are forwarded without signing.
@@ -130,16 +206,93 @@ impl SiteSigners {
         SignedAddress::new(backend, endpoints, request, edits)
     }
 
+    /// Like [`Self::address`], but in the region of the request's bucket, as far as that is known.
+    pub(super) fn destination<D>(
+        &self,
+        signer: &Sigv4Signer,
+        backend: &Backend<D>,
+        request: &RequestHead,
+        edits: &RequestEdits<'_>,
+    ) -> Result<Destination, BadRequest> {
+        let address = self.address(backend, request, edits)?;
+        let region = signer.settings.region.clone();
+        let mut destination = Destination { address, region, other_endpoint: None, bucket: None };
+        if let Some(regions) = &signer.regions {
+            let endpoint = backend.host.as_deref().unwrap_or_default().trim_end_matches('.');
+            regions.direct(&mut destination, endpoint, request, edits);
+        }
+        Ok(destination)
+    }
+
+    /// Returns the header lines that sign a request without a body, for another sidecar to send.
+    pub(super) async fn signature_lines<D>(
+        &self,
+        backend: &Backend<D>,
+        request: &RequestHead,
+        edits: &RequestEdits<'_>,
+    ) -> Option<Vec<u8>> {
+        let signer = self.for_site(&backend.site)?;
+        let Destination { address, region, .. } = self.destination(signer, backend, request, edits).ok()?;
+        let credentials = signer.credentials().await.ok()?;
+        let signature = signer.sign(&credentials, &region, request, &address.apply(*edits), &sha256_hex(&[]));
+        Some(signature.ok()?.lines)
+    }
+
     fn find(&self, name: &str) -> Option<&SignedSite> {
         self.sites.iter().find(|site| site.name == name)
     }
 }
 
 impl Sigv4Signer {
-    fn new(label: String, settings: &AwsSigv4) -> Result<Self, Problem> {
-        let provider = credentials::provider_for_request_signing(&settings.keys, &settings.region)?;
-        let credentials = RefreshingCredentials::start(label, provider);
-        Ok(Self { settings: settings.clone(), credentials, clock_skew_secs: AtomicI64::new(0) })
+    fn new(label: String, settings: &AwsSigv4, services: &SigningServices) -> Result<Self, Problem> {
+        Ok(Self {
+            settings: settings.clone(),
+            credentials: SigningCredentials::start(label, settings, &services.credentials)?,
+            regions: (settings.as_pod && settings.is_s3()).then(|| BucketRegions::new(&settings.region)),
+            services: services.clone(),
+            clock_skew_secs: AtomicI64::new(0),
+        })
+    }
+
+    pub(super) fn is_pod(&self) -> bool {
+        self.settings.as_pod
+    }
+
+    /// Returns the [`Principal`] that requests are signed as, or `None` while there are no credentials.
+    pub(super) fn principal(&self) -> Option<[u8; 32]> {
+        self.credentials.current().map(|credentials| Principal::for_credentials(&credentials).0)
+    }
+
+    /// Like [`Self::principal`], but waits for the initial credentials.
+    pub(super) async fn wait_for_principal(&self) -> Option<[u8; 32]> {
+        self.credentials().await.ok()?;
+        self.principal()
+    }
+
+    /// Returns the S3 error for a request that has no credentials. SDKs retry it only if that may help.
+    pub(super) fn reject(&self, reason: &str) -> Rejection {
+        let has_identity = self.credentials.has_identity();
+        let rejection =
+            Rejection::NoAwsCredentials { message: self.explain(reason).to_string(), has_identity };
+        rejection.into_s3_error(if has_identity { "ServiceUnavailable" } else { "AccessDenied" })
+    }
+
+    fn explain(&self, reason: &str) -> Problem {
+        let remedy = if self.credentials.has_identity() {
+            "check the role and its trust policy, and that the pod can reach STS or the Pod Identity agent"
+        } else {
+            "give its ServiceAccount a role with IRSA or EKS Pod Identity and recreate the pod, or set \
+             awsCredentials or s3.credentialsSecret in the policy"
+        };
+        Problem::new(format!("the sidecar cannot sign requests: {reason}"), remedy)
+    }
+
+    /// Returns `true` for a presigned POST of the pod, whose form has a signature that is valid for any host.
+    pub(super) fn keeps_form_signature(&self, request: &RequestHead) -> bool {
+        self.is_pod()
+            && request.method() == b"POST"
+            && !request.path().contains(&b'?')
+            && request.fields.get("content-type").is_some_and(|kind| kind.starts_with(b"multipart/form-data"))
     }
 
     /// Returns the current credentials, or the reason why there are none.
@@ -155,7 +308,9 @@ impl Sigv4Signer {
     ) -> Result<PayloadHash<'a>, BadRequest> {
         let declared = request.fields.get(PAYLOAD_HEADER).and_then(|hash| str::from_utf8(hash).ok());
         match declared {
-            // The chunk signatures are chained to the client's signature, so they cannot be re-signed.
+            Some(hash) if self.settings.is_s3() && SIGNED_CHUNKS.contains(&hash) => {
+                Ok(PayloadHash::Precomputed(hash.into()))
+            }
             Some(hash) if hash.starts_with("STREAMING-AWS4") => Err(BadRequest::ChunkSignedBody),
             _ if self.settings.service == VPC_LATTICE => {
                 Ok(PayloadHash::Precomputed(UNSIGNED_PAYLOAD.into()))
@@ -169,15 +324,16 @@ impl Sigv4Signer {
         }
     }
 
-    /// Returns the signature's header lines. `payload_hash` represents the body.
+    /// Signs a request. `payload_hash` represents the body.
     pub(super) fn sign(
         &self,
         credentials: &Credentials,
+        region: &str,
         request: &RequestHead,
         edits: &RequestEdits<'_>,
         payload_hash: &str,
-    ) -> Result<Vec<u8>, String> {
-        signature_headers(&self.settings, self.service_time(), credentials, request, edits, payload_hash)
+    ) -> Result<Signature, String> {
+        sign_request(&self.settings, region, self.service_time(), credentials, request, edits, payload_hash)
     }
 
     /// Updates the clock skew from the `Date` header of a response that rejected a request.
@@ -204,14 +360,15 @@ impl Sigv4Signer {
     }
 }
 
-fn signature_headers(
+fn sign_request(
     settings: &AwsSigv4,
+    region: &str,
     now: SystemTime,
     credentials: &Credentials,
     request: &RequestHead,
     edits: &RequestEdits<'_>,
     payload_hash: &str,
-) -> Result<Vec<u8>, String> {
+) -> Result<Signature, String> {
     let edits = RequestEdits { signature_lines: Some(&[]), ..*edits };
     let (method, host) =
         [request.method(), request.upstream_host(&edits)].map(String::from_utf8_lossy).into();
@@ -230,18 +387,25 @@ fn signature_headers(
     let target = canonical_target(edits.path.unwrap_or_else(|| request.path()), settings.is_s3());
     let url = format!("https://{host}{target}");
     let identity = credentials.clone().into();
-    let params = v4::SigningParams::builder().identity(&identity).region(&settings.region);
+    let params = v4::SigningParams::builder().identity(&identity).region(region);
     let params = params.name(&settings.service).time(now).settings(signing_settings).build();
     let params = params.map_err(|error| error.to_string())?.into();
     let body = SignableBody::Precomputed(payload_hash.to_owned());
     let signable = SignableRequest::new(&method, url, fields.chain([("host", &*host)]), body);
     let signed = sign(signable.map_err(|error| error.to_string())?, &params);
-    let (instructions, _) = signed.map_err(|error| error.to_string())?.into_parts();
+    let (instructions, signature) = signed.map_err(|error| error.to_string())?.into_parts();
     let mut lines = Vec::new();
     for (name, value) in instructions.headers() {
         lines.extend([name, ": ", value, "\r\n"].into_iter().flat_map(str::bytes));
     }
-    Ok(lines)
+    let chunks = SIGNED_CHUNKS.contains(&payload_hash).then(|| {
+        let service = &settings.service;
+        let key = v4::generate_signing_key(credentials.secret_access_key(), now, region, service);
+        let time_and_date =
+            jiff::Timestamp::try_from(now).unwrap_or_default().strftime("%Y%m%dT%H%M%SZ\n%Y%m%d");
+        ChunkSigner::new(key.as_ref(), format!("{time_and_date}/{region}/{service}/aws4_request"), signature)
+    });
+    Ok(Signature { lines, chunks })
 }
 
 fn is_signed_header(name: &[u8], value: &[u8]) -> bool {
@@ -322,7 +486,7 @@ mod tests {
         };
         let keys = AwsKeyFiles { access_key_file: file("a", "key"), secret_key_file: file("b", "secret") };
         let settings = AwsSigv4 { service: service.to_owned(), ..AwsSigv4::new("eu-central-1", keys) };
-        (Sigv4Signer::new("test".to_owned(), &settings).unwrap(), directory)
+        (Sigv4Signer::new("test".to_owned(), &settings, &SigningServices::default()).unwrap(), directory)
     }
 
     fn request(text: &str) -> RequestHead {
@@ -339,8 +503,8 @@ mod tests {
              SignedHeaders=host;x-amz-date, Signature=b\r\nX-Amz-Date: old\r\nX-Amz-Acl: private\r\nContent-Length: 3\r\n\r\n",
         );
         let edits = RequestEdits { host: Some("s3.example.com"), ..RequestEdits::default() };
-        let lines =
-            signer.sign(&signer.credentials().await.unwrap(), &request, &edits, UNSIGNED_PAYLOAD).unwrap();
+        let keys = signer.credentials().await.unwrap();
+        let lines = signer.sign(&keys, "eu-central-1", &request, &edits, UNSIGNED_PAYLOAD).unwrap().lines;
         let mut written = Vec::new();
         request.write(&mut written, RequestEdits { signature_lines: Some(&lines), ..edits });
         let written = String::from_utf8(written).unwrap();
@@ -397,8 +561,8 @@ mod tests {
         for (declared, expected) in [
             ("STREAMING-UNSIGNED-PAYLOAD-TRAILER", precomputed("STREAMING-UNSIGNED-PAYLOAD-TRAILER")),
             ("abc", precomputed("abc")),
-            ("STREAMING-AWS4-HMAC-SHA256-PAYLOAD", Err(BadRequest::ChunkSignedBody)),
-            ("STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER", Err(BadRequest::ChunkSignedBody)),
+            (SIGNED_CHUNKS[0], precomputed(SIGNED_CHUNKS[0])),
+            ("STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD", Err(BadRequest::ChunkSignedBody)),
         ] {
             let lines = format!("{body}X-Amz-Content-Sha256: {declared}\r\n");
             assert_eq!(s3.payload_hash(&put(&lines), false), expected, "{declared}");
@@ -437,7 +601,12 @@ mod tests {
                 let aws_sigv4 = Some(AwsSigv4::new("eu-central-1", credentials));
                 crds::config::Site { aws_sigv4, ..crds::config::Site::new(name, Vec::new()) }
             });
-            SiteSigners::new(&HttpListener::new("web", 80, sites.collect()), previous).unwrap()
+            SiteSigners::new(
+                &HttpListener::new("web", 80, sites.collect()),
+                &SigningServices::default(),
+                previous,
+            )
+            .unwrap()
         };
         let first = signers(["a", "b"], None);
         let second = signers(["a", "c"], Some(&first));
@@ -468,7 +637,7 @@ mod tests {
             let settings = AwsSigv4 { service, ..AwsSigv4::new("us-east-1", AwsKeyFiles::default()) };
             let keys = Credentials::new("key", "secret", Some("token".to_owned()), None, "test");
             let edits = RequestEdits::default();
-            if let Ok(lines) = signature_headers(&settings, SystemTime::UNIX_EPOCH, &keys, &request, &edits, UNSIGNED_PAYLOAD) {
+            if let Ok(Signature { lines, .. }) = sign_request(&settings, "a", SystemTime::UNIX_EPOCH, &keys, &request, &edits, UNSIGNED_PAYLOAD) {
                 let mut written = Vec::new();
                 request.write(&mut written, RequestEdits { signature_lines: Some(&lines), ..edits });
                 let mut reparsed = RequestHead::default();

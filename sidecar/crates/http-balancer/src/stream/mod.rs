@@ -18,7 +18,7 @@ pub(super) use self::{
     half_close::{HalfCloseProbe, NextOutput},
     http2::{PeerReset, UnprocessedRequest},
     mirror::{MirrorBufferUsage, MirrorFanout, MirroredBody},
-    pump::{BodyPump, BodyTap, PumpError},
+    pump::{BodyPump, BodyTap, ChunkSigner, PumpError},
     transport::Transport,
     tunnel_lease::TunnelLease,
     upload::{RequestUpload, UploadError},

@@ -13,11 +13,14 @@ use tokio::time::timeout;
 
 use super::{
     buffered_stream::BufferedStream,
-    pump::{BodyPump, BodyTap, MAX_REPLAY_BYTES, PumpError},
+    pump::{BodyPump, BodyTap, ChunkSigner, MAX_REPLAY_BYTES, PumpError},
 };
 
 /// A larger body is buffered only once the memory budget has room for all of it.
 const MAX_UNRESERVED_BYTES: usize = 32 * 1024;
+
+/// The size of the Java SDK's signed chunks. Larger ones are charged to the memory budget when they start.
+const USUAL_CHUNK_BYTES: usize = 128 * 1024;
 
 /// The reason why the client's request body could not be forwarded.
 #[derive(Debug)]
@@ -55,7 +58,7 @@ pub(crate) struct RequestUpload {
     complete: bool,
     /// Whether the backend has stopped accepting the body. It may still respond.
     stopped: bool,
-    /// Covers a body that is buffered whole.
+    /// Covers a body that is buffered whole, or one signed chunk.
     reservation: Option<Reservation>,
 }
 
@@ -123,17 +126,38 @@ impl RequestUpload {
                 Framing::Length(length) => length.min(max_bytes as u64) as usize,
                 _ => max_bytes,
             };
-            let Ok(reservation) = timeout(time_limit, BUDGET.reserve_whole(size)).await else {
-                memory::record_rejection();
-                return Err(UploadError::Overloaded);
-            };
-            self.reservation = Some(reservation);
+            self.reserve(size, time_limit).await?;
         }
         self.buffer_up_to(client, max_bytes, time_limit).await?;
         if let Some(reservation) = &mut self.reservation {
             reservation.set(self.pump.buffered_body().len());
         }
         Ok(self.pump.buffered_body())
+    }
+
+    /// Replaces the body's chunk signatures in the next attempt, or keeps them. `time_limit` applies to the wait
+    /// for memory.
+    pub(crate) async fn set_chunk_signer(
+        &mut self,
+        signer: Option<ChunkSigner>,
+        time_limit: Duration,
+    ) -> Result<(), UploadError> {
+        let is_small =
+            matches!(self.framing, Framing::Length(length) if length <= MAX_UNRESERVED_BYTES as u64);
+        if signer.is_some() && !is_small && self.reservation.is_none() {
+            self.reserve(USUAL_CHUNK_BYTES, time_limit).await?;
+        }
+        self.pump.set_chunk_signer(signer);
+        Ok(())
+    }
+
+    async fn reserve(&mut self, size: usize, time_limit: Duration) -> Result<(), UploadError> {
+        let Ok(reservation) = timeout(time_limit, BUDGET.reserve_whole(size)).await else {
+            memory::record_rejection();
+            return Err(UploadError::Overloaded);
+        };
+        self.reservation = Some(reservation);
+        Ok(())
     }
 
     async fn buffer_up_to(
@@ -208,7 +232,13 @@ impl RequestUpload {
             }
             return Poll::Pending;
         }
-        match ready!(self.pump.poll(context, client, backend)) {
+        let polled = self.pump.poll(context, client, backend);
+        if let Some(reservation) = &mut self.reservation
+            && let Some(held @ USUAL_CHUNK_BYTES..) = self.pump.held_chunk_bytes()
+        {
+            reservation.set(held);
+        }
+        match ready!(polled) {
             Ok(()) => {
                 self.complete = true;
                 self.pump.finish_tap();

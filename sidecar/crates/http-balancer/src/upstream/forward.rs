@@ -27,8 +27,8 @@ use sidecar_core::balance::{
 };
 use sidecar_http_types::{
     message::{
-        BadRequest, BadResponse, GrpcStatus, MAX_SIGNED_BODY_BYTES, Method, RequestEdits, RequestHead,
-        ResponseHead,
+        BadRequest, BadResponse, Framing, GrpcStatus, MAX_SIGNED_BODY_BYTES, Method, RequestEdits,
+        RequestHead, ResponseHead,
     },
     reply::{Rejection, UNPROCESSED_HEADER},
 };
@@ -47,11 +47,14 @@ use super::{
     unanswered::UnansweredGuard,
 };
 use crate::{
+    context::RequestContext,
     downstream::Downstream,
     metrics::{BackendCounters, ProtectiveLimit},
     retry::{MAX_PUSHBACK, RetryPolicy, parse_pushback, parse_retry_after},
-    sign::{self, PayloadHash, SignedAddress, Sigv4Signer, SiteSigners},
-    stream::{BufferedStream, PeerReset, RequestUpload, UnprocessedRequest, UploadError},
+    sign::{self, Destination, PayloadHash, Signature, Sigv4Signer, SiteSigners},
+    stream::{
+        BufferedStream, MirroredBody, PeerReset, RequestUpload, Transport, UnprocessedRequest, UploadError,
+    },
 };
 
 /// Why forwarding produced no backend response.
@@ -74,7 +77,7 @@ struct ClassifiedResponse {
 /// The headers that sign a request for one backend.
 struct SigningHeaders {
     lines: Vec<u8>,
-    address: SignedAddress,
+    destination: Destination,
 }
 
 impl From<UploadError> for ForwardError {
@@ -178,6 +181,7 @@ pub(crate) async fn forward(
         attempts,
         signature,
         body_hash: hash,
+        has_changed_region: false,
     };
     match pinned {
         Some(pinned) => forwarder.send_pinned(*pinned).await,
@@ -198,9 +202,10 @@ struct Forwarder<'a> {
     requires_http1: bool,
     attempts: AttemptHistory,
     /// Signature for the backend of the current attempt.
-    signature: Option<SigningHeaders>,
+    signature: Option<Box<SigningHeaders>>,
     /// Hash of the request body, computed when a site's signature first needs it.
     body_hash: Option<String>,
+    has_changed_region: bool,
 }
 
 impl Forwarder<'_> {
@@ -211,10 +216,10 @@ impl Forwarder<'_> {
                 Some(pool) => pool,
                 None => Box::pin(self.pick_next_backend()).await?,
             };
-            let pool = pool.pool_for_caller(self.client.context.peer.mesh_caller.as_deref());
+            let mut pool = pool.pool_for_caller(self.client.context.peer.mesh_caller.as_deref());
             self.client.context.record_attempt(pool.clone());
-            if self.upstream_request.signers.is_some()
-                && let Err(error) = Box::pin(self.sign_if_required(&pool)).await?
+            if let Some(signers) = self.upstream_request.signers
+                && let Err(error) = Box::pin(self.sign_if_required(signers, &mut pool)).await?
             {
                 self.attempts.record_connect_failure(&pool, &error);
                 continue;
@@ -229,6 +234,10 @@ impl Forwarder<'_> {
             let sent_before = self.attempts.sent_count();
             match self.send_attempt(&mut connection, &pool, sent_at).await {
                 Ok(()) => {
+                    if self.signature.is_some() && Box::pin(self.try_change_region(&pool)).await {
+                        self.attempts.record_not_sent(&pool, true);
+                        continue;
+                    }
                     let response = self
                         .classify(&mut connection.stream, deadline, self.balancing_latency(sent_at))
                         .await;
@@ -677,7 +686,7 @@ impl Forwarder<'_> {
         let edits = RequestEdits { host, signature_lines: signed, ..self.upstream_request.edits };
         connection.stream.write_request(
             self.upstream_request.request,
-            signature.map_or(edits, |signature| signature.address.apply(edits)),
+            signature.map_or(edits, |signature| signature.destination.address.apply(edits)),
         );
         let unanswered = UnansweredGuard::new(self.upstream, pool, self.upstream_request.request, sent_at);
         let on_slow = |client: &Downstream, can_replay_body: bool, silent_since: Option<Instant>| {
@@ -1018,23 +1027,60 @@ impl Forwarder<'_> {
         backend.transport.local_address().map(canonical) == Some(canonical(marked))
     }
 
-    /// Signs the request for this backend if the backend's site requires signing. `Ok(Err(_))` means that
-    /// this backend cannot be used. `Err(_)` fails the whole request.
-    async fn sign_if_required(&mut self, pool: &ConnectionPool) -> Result<io::Result<()>, ForwardError> {
+    /// Signs the request if the backend's site requires it, and replaces `pool` if the bucket is in another region.
+    /// `Ok(Err(_))` means that this backend cannot be used. `Err(_)` fails the whole request.
+    async fn sign_if_required(
+        &mut self,
+        signers: &SiteSigners,
+        pool: &mut Rc<ConnectionPool>,
+    ) -> Result<io::Result<()>, ForwardError> {
+        let UpstreamRequest { request, edits, .. } = *self.upstream_request;
+        let time_limit = self.client.deadlines.timeouts.idle;
         self.signature = None;
-        let backend = &*pool.backend;
-        let request = self.upstream_request.request;
-        let Some(signers) = self.upstream_request.signers else { return Ok(Ok(())) };
-        let Some(signer) = signers.for_site(&backend.site) else {
-            return Ok(Ok(()));
-        };
-        if request.signature().is_presigned_url() {
-            return Ok(Ok(()));
+        self.upload.set_chunk_signer(None, time_limit).await?;
+        let signer = signers.for_site(&pool.backend.site).filter(|_| !request.signature().is_presigned_url());
+        let Some(signer) = signer else { return Ok(Ok(())) };
+        let locate =
+            || signers.destination(signer, &pool.backend, request, &edits).map_err(reject_bad_request);
+        let mut destination = locate()?;
+        // A body may be too large to be sent again after a redirect.
+        if request.framing != Framing::None && self.attempts.is_empty() {
+            Box::pin(self.look_up_region(&destination, pool)).await;
+            destination = locate()?;
         }
-        let address =
-            signers.address(backend, request, &self.upstream_request.edits).map_err(reject_bad_request)?;
-        let payload = signer.payload_hash(request, backend.tls.is_some()).map_err(reject_bad_request)?;
-        let payload = match payload {
+        let signature = match self.compute_signature(signer, &destination, pool.backend.tls.is_some()).await?
+        {
+            Ok(signature) => signature,
+            Err(reason) => return Ok(Err(io::Error::other(format!("failed to sign the request: {reason}")))),
+        };
+        if let Some(host) = &destination.other_endpoint {
+            let resolving = pool.pool_for_host(host, &*signer.services.dns);
+            let resolved = self.client.deadlines.with_total_timeout(resolving).await;
+            match resolved.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
+                Ok(other) => *pool = other,
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+        self.upload.set_chunk_signer(signature.chunks, time_limit).await?;
+        self.signature = Some(Box::new(SigningHeaders { lines: signature.lines, destination }));
+        Ok(Ok(()))
+    }
+
+    async fn compute_signature(
+        &mut self,
+        signer: &Sigv4Signer,
+        destination: &Destination,
+        is_secure: bool,
+    ) -> Result<Result<Signature, String>, ForwardError> {
+        let UpstreamRequest { request, edits, signers, .. } = *self.upstream_request;
+        // Another sidecar of the cache's group has signed the request.
+        if let Some(lines) = edits.signature_lines {
+            return Ok(Ok(Signature { lines: lines.to_vec(), chunks: None }));
+        }
+        if signer.keeps_form_signature(request) {
+            return Ok(Ok(Signature::default()));
+        }
+        let payload = match signer.payload_hash(request, is_secure).map_err(reject_bad_request)? {
             PayloadHash::Precomputed(known_hash) => known_hash.into_owned(),
             PayloadHash::FromBody => match &self.body_hash {
                 Some(hash) => hash.clone(),
@@ -1044,23 +1090,56 @@ impl Forwarder<'_> {
                 }
             },
         };
-        Ok(self
-            .compute_signature(signer, address, &payload)
-            .await
-            .map_err(|reason| io::Error::other(format!("failed to sign the request: {reason}"))))
+        let edits = destination.address.apply(edits);
+        match signer.credentials().await {
+            Ok(keys) => Ok(signer.sign(&keys, &destination.region, request, &edits, &payload)),
+            Err(reason) if signers.is_some_and(SiteSigners::lacks_pod_credentials) => {
+                Err(ForwardError::Rejected(signer.reject(&reason)))
+            }
+            Err(reason) => Ok(Err(reason)),
+        }
     }
 
-    async fn compute_signature(
-        &mut self,
-        signer: &Sigv4Signer,
-        address: SignedAddress,
-        payload: &str,
-    ) -> Result<(), String> {
-        let keys = signer.credentials().await?;
-        let edits = address.apply(self.upstream_request.edits);
-        let lines = signer.sign(&keys, self.upstream_request.request, &edits, payload)?;
-        self.signature = Some(SigningHeaders { lines, address });
-        Ok(())
+    /// Learns the bucket's region from the response. Returns `true` if the request must be sent there instead.
+    async fn try_change_region(&mut self, pool: &ConnectionPool) -> bool {
+        let UpstreamRequest { request, edits, signers, .. } = *self.upstream_request;
+        let (Some(signers), Some(sent)) = (signers, self.signature.take()) else { return false };
+        let Some(signer) = signers.for_site(&pool.backend.site) else { return false };
+        let Some(regions) = &signer.regions else { return false };
+        regions.learn(&sent.destination, self.response);
+        if !matches!(self.response.status, 301 | 307 | 400) || self.has_changed_region {
+            return false;
+        }
+        // `pool` may already be another region's, whereas the context has the site's own backend.
+        let Some(selected) = self.client.context.backend.borrow().clone() else { return false };
+        let locate = || signers.destination(signer, selected.backend(), request, &edits);
+        if let Ok(destination) = locate() {
+            Box::pin(self.look_up_region(&destination, pool)).await;
+        }
+        self.has_changed_region = locate().is_ok_and(|next| next.region != sent.destination.region);
+        self.has_changed_region && self.can_replay_body()
+    }
+
+    /// Sends HeadBucket if the bucket's region is unknown. Even a denial names it, and a failure leaves it unknown.
+    async fn look_up_region(&mut self, destination: &Destination, pool: &ConnectionPool) {
+        let Some(address) = destination.bucket.as_ref().and_then(|bucket| bucket.lookup.as_ref()) else {
+            return;
+        };
+        let mut request = RequestHead::default();
+        let Ok(Some(_)) = request.parse(b"HEAD / HTTP/1.1\r\nHost: s3\r\n\r\n") else { return };
+        let edits = address.apply(RequestEdits::default());
+        let lookup = UpstreamRequest { request: &request, edits, resume: None, ..*self.upstream_request };
+        let context = RequestContext::for_peer(Rc::clone(&self.client.context.peer));
+        context.session_backend_id.set(Some(pool.backend.id));
+        let transport = Transport::Mirrored(Box::new(MirroredBody::empty()));
+        let client = &mut Downstream::new(self.client.deadlines.timeouts, transport, context);
+        let upload = &mut RequestUpload::new(&request, &client.stream, 0);
+        let mut response = ResponseHead::default();
+        let forwarding = forward(self.upstream, client, None, upload, &lookup, &mut response);
+        let forwarded = self.client.deadlines.with_total_timeout(forwarding).await;
+        if let Some(Ok(exchange)) = forwarded {
+            exchange.finish(response.keep_alive);
+        }
     }
 
     /// Buffers the whole request body and returns its hash. The body is then sent from memory.

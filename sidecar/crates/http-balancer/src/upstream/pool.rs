@@ -13,12 +13,13 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use crds::{config::BackendProtocol, mesh::EdgeProtocol};
+use crds::{config::BackendProtocol, mesh::EdgeProtocol, units::Address};
 use futures::FutureExt;
 use sidecar_core::balance::{AttemptOutcome, Backend, Liveness, OpenConnectionGuard};
 use sidecar_net as net;
 use sidecar_net::{
     HopChain, Keepalive, NegotiatedProtocol, Stream,
+    dns::DnsResolver,
     mesh::{Caller, Tunnel},
 };
 use tokio::{task::JoinSet, time::timeout};
@@ -103,6 +104,8 @@ pub(crate) struct ConnectionPool {
     /// The IP address that the backend sees as the source of this pool's connections, if it is not the sidecar's.
     caller: Cell<Option<IpAddr>>,
     pools_by_caller: RefCell<BTreeMap<IpAddr, Rc<Self>>>,
+    /// The pools for the endpoints of other AWS regions.
+    pools_by_host: RefCell<BTreeMap<String, Rc<Self>>>,
 }
 
 struct IdleConnection {
@@ -159,6 +162,7 @@ impl ConnectionPool {
             pools_by_hop_chain: RefCell::default(),
             caller: Cell::new(None),
             pools_by_caller: RefCell::default(),
+            pools_by_host: RefCell::default(),
         })
     }
 
@@ -200,6 +204,28 @@ impl ConnectionPool {
         pool.caller.set(Some(source));
         pools.insert(source, Rc::clone(&pool));
         pool
+    }
+
+    /// Returns a pool for another host with this backend's port and settings. The name is resolved again after the
+    /// pool has been idle, or has failed to connect.
+    pub(super) async fn pool_for_host(&self, host: &str, dns: &dyn DnsResolver) -> io::Result<Rc<Self>> {
+        let has_connected =
+            |pool: &Rc<Self>| pool.backend.metrics.connect_failures.load(Ordering::Relaxed) == 0;
+        let existing = || self.pools_by_host.borrow().get(host).cloned().filter(has_connected);
+        if let Some(pool) = existing() {
+            return Ok(pool);
+        }
+        let answer = dns.lookup(host, &[]).await;
+        let answer =
+            answer.map_err(|error| io::Error::other(format!("failed to resolve {host}: {error}")))?;
+        let port = self.backend.address.ip().map_or(0, |address| address.port());
+        let addresses: Vec<_> = answer.addresses.into_iter().map(|ip| Address::from((ip, port))).collect();
+        let backend = self.backend.for_other_host(host, &addresses).ok_or(io::ErrorKind::NotFound)?;
+        let pool =
+            existing().unwrap_or_else(|| Self::new(&Arc::new(backend), &self.hop_chain, &self.context));
+        pool.closed.set(self.closed.get());
+        self.pools_by_host.borrow_mut().insert(host.to_owned(), Rc::clone(&pool));
+        Ok(pool)
     }
 
     /// Returns `true` if the backend has recently shown that it does not speak HTTP/2.
@@ -494,6 +520,7 @@ impl ConnectionPool {
         };
         self.pools_by_hop_chain.borrow_mut().retain(evict_and_keep);
         self.pools_by_caller.borrow_mut().retain(|_, pool| evict_and_keep(pool));
+        self.pools_by_host.borrow_mut().retain(|_, pool| evict_and_keep(pool));
     }
 
     pub(super) fn needs_sweep(&self) -> bool {
@@ -501,6 +528,7 @@ impl ConnectionPool {
             || self.backend.in_flight() > 0
             || !self.pools_by_hop_chain.borrow().is_empty()
             || !self.pools_by_caller.borrow().is_empty()
+            || !self.pools_by_host.borrow().is_empty()
     }
 
     pub(super) fn close_ended_leases(&self) {
@@ -513,6 +541,7 @@ impl ConnectionPool {
     pub(super) fn close_idle_for_waiters(&self) {
         while self.backend.has_request_waiting_for_connection() && self.close_one_idle() {}
         self.pools_by_hop_chain.borrow().iter().for_each(|pool| pool.close_idle_for_waiters());
+        self.pools_by_host.borrow().values().for_each(|pool| pool.close_idle_for_waiters());
         self.pools_by_caller.borrow().values().for_each(|pool| pool.close_idle_for_waiters());
     }
 
@@ -542,6 +571,7 @@ impl ConnectionPool {
         self.idle.borrow_mut().clear();
         self.http2.close();
         self.pools_by_hop_chain.take().iter().for_each(|pool| pool.close());
+        self.pools_by_host.take().values().for_each(|pool| pool.close());
         self.pools_by_caller.take().values().for_each(|pool| pool.close());
     }
 }

@@ -38,6 +38,7 @@ mod oidc_replicas;
 mod oracle;
 mod outcomes;
 mod passwords;
+mod pod_endpoint;
 mod problems;
 mod proxies;
 mod retries;

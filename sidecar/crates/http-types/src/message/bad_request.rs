@@ -38,7 +38,7 @@ pub enum BadRequest {
     ConflictingFraming,
     #[error("the request body has malformed chunks")]
     MalformedChunks,
-    #[error("a chunk extension or the trailers of the request body are too large")]
+    #[error("a signed chunk, a chunk extension or the trailers of the request body are too large")]
     ChunkMetadataTooLarge,
     #[error("the request body ended early")]
     TruncatedBody,
@@ -52,10 +52,12 @@ pub enum BadRequest {
     #[error("timed out waiting for the request body")]
     BodyTimeout,
     #[error(
-        "the request body has chunk signatures made with the client's own keys, but the sidecar signs \
-         requests to this site itself: send it unsigned, as clients do with anonymous credentials"
+        "the request body has chunk signatures that the sidecar cannot replace with its own: use Signature \
+         Version 4 with HMAC-SHA256, or send it unsigned"
     )]
     ChunkSignedBody,
+    #[error("Request has expired: presign the URL again")]
+    ExpiredUrl,
     #[error(
         "the sidecar buffers request bodies to sign them for this site, and this one is larger than {} \
          MiB: for S3, use TLS to the backends or set awsSigv4.unsignedPayload",
@@ -97,6 +99,7 @@ impl BadRequest {
         match self {
             Self::HeadTooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
             Self::UnsupportedTransferEncoding => StatusCode::NOT_IMPLEMENTED,
+            Self::ExpiredUrl => StatusCode::FORBIDDEN,
             Self::BodyTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::BodyTooLargeToSign => StatusCode::PAYLOAD_TOO_LARGE,
             _ => StatusCode::BAD_REQUEST,

@@ -139,6 +139,13 @@ impl HeaderFields {
         self.update_summary(field, summary);
     }
 
+    /// Overwrites bytes that are not a field, and returns their new range.
+    pub(super) fn overwrite_raw(&mut self, start: usize, part: &[u8]) -> Range<usize> {
+        let range = start..start + part.len();
+        self.raw[range.clone()].copy_from_slice(part);
+        range
+    }
+
     pub(super) fn count(&self) -> usize {
         self.fields.len()
     }

@@ -423,6 +423,20 @@ impl RequestHead {
         if path.is_empty() { b"/" } else { path }
     }
 
+    /// Removes the query parameters with these names, in any case. The others keep their bytes and order.
+    pub fn remove_query_parameters(&mut self, names: &[&str]) {
+        let Some(at) = memchr(b'?', self.path()) else { return };
+        let mut target = self.path()[..at].to_vec();
+        for parameter in self.path()[at + 1..].split(|byte| *byte == b'&') {
+            let name = parameter.split(|byte| *byte == b'=').next().unwrap_or_default();
+            if !names.iter().any(|removed| name.eq_ignore_ascii_case(removed.as_bytes())) {
+                target.push(if target.len() == at { b'?' } else { b'&' });
+                target.extend_from_slice(parameter);
+            }
+        }
+        self.path = self.fields.overwrite_raw(self.path.start, &target);
+    }
+
     /// Returns the requested host and port, or an empty slice if there is none.
     pub fn host(&self) -> &[u8] {
         match &self.authority {

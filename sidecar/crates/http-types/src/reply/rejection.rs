@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use crds::config::RateLimit;
 use http::StatusCode;
 
-use super::{LocalReply, TEXT_CONTENT_TYPE, XML_CONTENT_TYPE};
+use super::{LocalReply, TEXT_CONTENT_TYPE, XML_CONTENT_TYPE, escape_xml};
 use crate::message::BadRequest;
 
 /// `Retry-After` value when there is no live backend. It is short, because backends change within seconds.
@@ -60,6 +60,9 @@ pub enum Rejection {
     KeysUnavailable,
     #[error("authentication is unavailable: {0}")]
     AuthUnavailable(String),
+    /// `has_identity` is set if the pod has an identity, whose credentials may yet be fetched.
+    #[error("{message}")]
+    NoAwsCredentials { message: String, has_identity: bool },
     /// A rejection with a body other than its message, such as an HTML page.
     #[error("{rejection}")]
     WithBody { rejection: Box<Self>, content_type: &'static str, body: String },
@@ -135,11 +138,17 @@ impl RejectionCause {
 }
 
 impl Rejection {
-    /// Returns [`Self::ObjectChanged`] as an S3 error, whose message S3 clients display.
     pub fn object_changed() -> Self {
-        let rejection = Box::new(Self::ObjectChanged);
-        let body = format!("<Error><Code>PreconditionFailed</Code><Message>{rejection}</Message></Error>\n");
-        Self::WithBody { rejection, content_type: XML_CONTENT_TYPE, body }
+        Self::ObjectChanged.into_s3_error("PreconditionFailed")
+    }
+
+    /// Gives the rejection the body of an S3 error, whose message S3 clients display.
+    #[must_use]
+    pub fn into_s3_error(self, code: &str) -> Self {
+        let mut body = format!("<Error><Code>{code}</Code><Message>");
+        escape_xml(&self.to_string(), &mut body);
+        body.push_str("</Message></Error>\n");
+        Self::WithBody { rejection: Box::new(self), content_type: XML_CONTENT_TYPE, body }
     }
 
     pub fn status(&self) -> StatusCode {
@@ -150,6 +159,7 @@ impl Rejection {
             | Self::BackendsFull { .. }
             | Self::Overloaded
             | Self::KeysUnavailable
+            | Self::NoAwsCredentials { has_identity: true, .. }
             | Self::AuthUnavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::BackendsFailed { .. } => StatusCode::BAD_GATEWAY,
             Self::TimedOut { .. } | Self::NotCached => StatusCode::GATEWAY_TIMEOUT,
@@ -159,7 +169,9 @@ impl Rejection {
             Self::NoRoute { .. } => StatusCode::NOT_FOUND,
             Self::InvalidRoute { .. } => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Unauthorized { .. } => StatusCode::UNAUTHORIZED,
-            Self::Forbidden { .. } | Self::MeshDenied { .. } => StatusCode::FORBIDDEN,
+            Self::Forbidden { .. } | Self::MeshDenied { .. } | Self::NoAwsCredentials { .. } => {
+                StatusCode::FORBIDDEN
+            }
             Self::WithBody { rejection, .. } => rejection.status(),
         }
     }
@@ -175,7 +187,7 @@ impl Rejection {
             Self::RateLimited { .. } => RejectionCause::RateLimited,
             Self::Unauthorized { .. } => RejectionCause::Unauthorized,
             Self::Forbidden { .. } | Self::MeshDenied { .. } => RejectionCause::Forbidden,
-            Self::KeysUnavailable => RejectionCause::KeysUnavailable,
+            Self::KeysUnavailable | Self::NoAwsCredentials { .. } => RejectionCause::KeysUnavailable,
             Self::NotCached | Self::ObjectChanged => RejectionCause::NotCached,
             Self::NoRoute { .. } => RejectionCause::NoRoute,
             Self::InvalidRoute { .. } => RejectionCause::InvalidRoute,

@@ -35,7 +35,7 @@ pub struct CredentialsEndpoint {
 struct ActiveConfig {
     settings: AwsCredentials,
     authorization: AuthorizationToken,
-    credentials: RefreshingCredentials,
+    credentials: Arc<RefreshingCredentials>,
 }
 
 /// The token that callers must send in the `Authorization` header.
@@ -98,6 +98,10 @@ impl CredentialsEndpoint {
         })
     }
 
+    pub(super) fn source(&self) -> Option<Arc<RefreshingCredentials>> {
+        self.active_config.load().as_ref().map(|config| Arc::clone(&config.credentials))
+    }
+
     /// Checks the caller's `authorization` header and returns credentials that will stay valid for a while.
     pub async fn credentials(&self, authorization: &[u8]) -> Result<Arc<Credentials>, CredentialsDenied> {
         let config = self.active_config.load_full().ok_or(CredentialsDenied::NotConfigured)?;
@@ -118,7 +122,7 @@ impl ActiveConfig {
             "awsCredentials".to_owned(),
             SharedCredentialsProvider::new(identity),
         );
-        Ok(Self { settings: settings.clone(), authorization, credentials })
+        Ok(Self { settings: settings.clone(), authorization, credentials: Arc::new(credentials) })
     }
 }
 

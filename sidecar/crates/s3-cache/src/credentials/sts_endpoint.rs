@@ -3,7 +3,7 @@
 
 use std::env;
 
-use crds::settings::AwsCredentialsSettings;
+use crds::{names::aws::domain_for_region, settings::AwsCredentialsSettings};
 
 /// Valid for the `aws` partition only.
 const GLOBAL_ENDPOINT: &str = "https://sts.amazonaws.com";
@@ -13,28 +13,22 @@ struct Partition {
     name: &'static str,
     region_prefix: &'static str,
     default_region: &'static str,
-    domain: &'static str,
 }
 
 /// All partitions except `aws`.
 const PARTITIONS: [Partition; 7] = [
-    Partition::new("aws-cn", "cn-", "cn-northwest-1", "amazonaws.com.cn"),
-    Partition::new("aws-eusc", "eusc-", "eusc-de-east-1", "amazonaws.eu"),
-    Partition::new("aws-iso", "us-iso-", "us-iso-east-1", "c2s.ic.gov"),
-    Partition::new("aws-iso-b", "us-isob-", "us-isob-east-1", "sc2s.sgov.gov"),
-    Partition::new("aws-iso-e", "eu-isoe-", "eu-isoe-west-1", "cloud.adc-e.uk"),
-    Partition::new("aws-iso-f", "us-isof-", "us-isof-south-1", "csp.hci.ic.gov"),
-    Partition::new("aws-us-gov", "us-gov-", "us-gov-west-1", "amazonaws.com"),
+    Partition::new("aws-cn", "cn-", "cn-northwest-1"),
+    Partition::new("aws-eusc", "eusc-", "eusc-de-east-1"),
+    Partition::new("aws-iso", "us-iso-", "us-iso-east-1"),
+    Partition::new("aws-iso-b", "us-isob-", "us-isob-east-1"),
+    Partition::new("aws-iso-e", "eu-isoe-", "eu-isoe-west-1"),
+    Partition::new("aws-iso-f", "us-isof-", "us-isof-south-1"),
+    Partition::new("aws-us-gov", "us-gov-", "us-gov-west-1"),
 ];
 
 impl Partition {
-    const fn new(
-        name: &'static str,
-        region_prefix: &'static str,
-        default_region: &'static str,
-        domain: &'static str,
-    ) -> Self {
-        Self { name, region_prefix, default_region, domain }
+    const fn new(name: &'static str, region_prefix: &'static str, default_region: &'static str) -> Self {
+        Self { name, region_prefix, default_region }
     }
 }
 
@@ -61,18 +55,21 @@ fn endpoint_url(partition_name: &str, region: Option<&str>) -> String {
             "the region is not in the role's partition; using the default STS endpoint. Correct awsCredentials.region, or set awsCredentials.sts"
         );
     }
-    match (partition, usable) {
-        (Some(Partition { default_region, domain, .. }), _) => {
-            format!("https://sts.{}.{domain}", usable.unwrap_or(default_region))
-        }
-        (None, Some(region)) => format!("https://sts.{region}.amazonaws.com"),
-        (None, None) => GLOBAL_ENDPOINT.to_owned(),
-    }
+    let region = usable.or(partition.map(|partition| partition.default_region));
+    region.map_or_else(
+        || GLOBAL_ENDPOINT.to_owned(),
+        |region| format!("https://sts.{}", regional_domain(region)),
+    )
+}
+
+/// Returns the domain under which a region's services are, such as `cn-north-1.amazonaws.com.cn`.
+pub fn regional_domain(region: &str) -> String {
+    format!("{region}.{}", domain_for_region(region))
 }
 
 /// Returns the partition of a region, or `None` for names that are not AWS regions, such as `auto` or
 /// `aws-global`.
-fn partition_for_region(region: &str) -> Option<&'static str> {
+pub fn partition_for_region(region: &str) -> Option<&'static str> {
     let (area, number) = region.rsplit_once('-')?;
     let is_region = area.contains('-')
         && area.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-')

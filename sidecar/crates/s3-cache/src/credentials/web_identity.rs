@@ -15,11 +15,12 @@ use aws_sdk_sts::{
     config::{BehaviorVersion, Config, Region, retry::RetryConfig, timeout::TimeoutConfig},
     error::{ProvideErrorMetadata, SdkError},
 };
-use crds::config::AwsCredentials;
+use crds::config::{AwsCredentials, AwsCredentialsSettings};
 use sidecar_base::{backoff::Backoff, problem::Problem, watched_file};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    Principal,
     clock::ClockSkewTracker,
     http::{self, TrustRoots},
     keys::{self, ConsistentFileReader},
@@ -85,6 +86,26 @@ impl WebIdentityProvider {
         })
     }
 
+    /// Creates a provider for the variables of IRSA. The SDK's own rejects MinIO's answers, which lack an ARN.
+    pub(super) fn for_role(role: String, token_file: String, endpoint: String) -> Self {
+        let settings = AwsCredentials {
+            settings: AwsCredentialsSettings { role_arn: Some(role), ..AwsCredentialsSettings::default() },
+            token_file,
+            authorization_file: String::new(),
+            authorization_mode: None,
+            ca_file: None,
+        };
+        let chosen_name = env::var("AWS_ROLE_SESSION_NAME").ok().filter(|name| !name.is_empty());
+        Self {
+            settings,
+            endpoint,
+            file_reader: ConsistentFileReader::default(),
+            clock_skew: ClockSkewTracker::default(),
+            session_name: chosen_name
+                .unwrap_or_else(|| session_name(&env::var("POD_NAME").unwrap_or_default())),
+        }
+    }
+
     /// Builds an STS client that trusts `ca_bundle`, or the system roots if there is none.
     fn sts_client(&self, ca_bundle: Option<Vec<u8>>, timeout: Duration) -> Client {
         let config = Config::builder()
@@ -148,8 +169,11 @@ impl WebIdentityProvider {
         let expiry = expiry.map_err(|error| TokenExchangeError::permanent(format!("{sts}: {error}")))?;
         let key = credentials.access_key_id;
         let secret = credentials.secret_access_key;
-        let credentials =
+        let mut credentials =
             Credentials::new(key, secret, Some(credentials.session_token), Some(expiry), "sidecar");
+        let role = settings.role_arn.as_deref().unwrap_or_default();
+        let session_policy = settings.session_policy.as_deref().unwrap_or_default();
+        credentials.set_property(Principal::for_role(&self.endpoint, role, session_policy));
         Ok(self.clock_skew.adjust_expiry(credentials))
     }
 }

@@ -2,9 +2,11 @@
 //! so a slow sink applies backpressure to the source. Large bodies of known length are spliced through a pipe
 //! without copying.
 
+mod chunk_signer;
 mod error;
 mod replay;
 mod sendfile;
+mod signed_chunks;
 mod splice;
 mod tap;
 mod tee;
@@ -25,7 +27,7 @@ use sidecar_net::{
 };
 
 pub(super) use self::replay::MAX_REPLAY_BYTES;
-pub(crate) use self::{error::PumpError, tap::BodyTap};
+pub(crate) use self::{chunk_signer::ChunkSigner, error::PumpError, tap::BodyTap};
 use self::{replay::ReplayBuffer, tee::TeeTap};
 use super::buffered_stream::BufferedStream;
 
@@ -80,6 +82,7 @@ pub(crate) struct BodyPump {
     is_continued: bool,
     /// Receives a copy of the decoded body as it arrives.
     tap: Option<Box<dyn BodyTap>>,
+    chunk_signer: Option<Box<ChunkSigner>>,
 }
 
 /// How much of the body remains to be read.
@@ -141,6 +144,7 @@ impl BodyPump {
             finished: false,
             is_continued: false,
             tap: None,
+            chunk_signer: None,
         }
     }
 
@@ -171,9 +175,12 @@ impl BodyPump {
     fn configure_sink(&mut self, framing: Framing, sink: &BufferedStream) {
         let chunked = framing == Framing::Chunked && !sink.transport_delimits_body();
         self.source_and_sink_are_http2 = self.source_is_http2 && sink.transport.is_http2_stream();
-        // Chunks cannot be passed through once decoding has started, or if a tap needs the decoded body.
-        let pass_through =
-            self.source_is_chunked && chunked && !self.chunking.decodes_chunks && self.tap.is_none();
+        // Chunks cannot be passed through once decoding has started, or if a tap or a signer needs the decoded body.
+        let pass_through = self.source_is_chunked
+            && chunked
+            && !self.chunking.decodes_chunks
+            && self.tap.is_none()
+            && self.chunk_signer.is_none();
         self.chunking = ChunkingMode {
             decodes_chunks: self.source_is_chunked && !pass_through,
             encodes_chunks: chunked && !pass_through,
@@ -319,7 +326,10 @@ impl BodyPump {
         source: &mut BufferedStream,
         sink: &mut BufferedStream,
     ) -> Poll<Result<(), PumpError>> {
-        let polled = self.poll_forward(context, source, sink);
+        let polled = match self.chunk_signer {
+            None => self.poll_forward(context, source, sink),
+            Some(_) => self.poll_signed_chunks(context, source, sink),
+        };
         if polled.is_pending()
             && let Err(error) = self.admit_wait(sink)
         {

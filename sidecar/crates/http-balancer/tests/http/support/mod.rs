@@ -32,6 +32,7 @@ use sidecar_core::{
 };
 use sidecar_http_balancer::{
     CacheRegistry, Filters, HttpChallenge, HttpMetrics, Listener, ListenerResources, SharedServices,
+    SigningServices,
 };
 use sidecar_net::{ListenSocket, Workers, dns::SystemDns};
 use testkit::free_port;
@@ -180,6 +181,7 @@ impl TestSidecar {
             exporters,
             caches: CacheRegistry::default(),
             acme_challenge: HttpChallenge::default(),
+            signing: SigningServices::default(),
         };
         let parts = ListenerResources {
             tls: tls_server,

@@ -1,0 +1,112 @@
+//! Credentials of the identity that the platform gives the pod. The SDK's default chain would go on to the node's
+//! role, and so could an AWS profile.
+
+use std::{env, time::Duration};
+
+use aws_config::{
+    ecs::EcsCredentialsProvider, environment::EnvironmentVariableCredentialsProvider,
+    provider_config::ProviderConfig,
+};
+use aws_credential_types::{
+    Credentials,
+    provider::{self, ProvideCredentials, SharedCredentialsProvider, future},
+};
+use aws_sdk_sts::{
+    Client,
+    config::{BehaviorVersion, Config, Region, SharedHttpClient, timeout::TimeoutConfig},
+};
+use crds::{format_error_chain, names::aws};
+
+use super::{
+    Principal,
+    clock::ClockSkewTracker,
+    http::{self, TrustRoots},
+    sts_endpoint,
+    web_identity::WebIdentityProvider,
+};
+
+/// The first requests wait this long in a cluster that cannot reach STS.
+const ROLE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns `None` if the environment names no identity, or only the sidecar's own endpoint.
+pub(super) fn provider_from_environment(default_region: &str) -> Option<SharedCredentialsProvider> {
+    let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+    if variable("AWS_ACCESS_KEY_ID").is_some() {
+        return Some(SharedCredentialsProvider::new(EnvironmentVariableCredentialsProvider::new()));
+    }
+    let region = variable("AWS_REGION").unwrap_or_else(|| default_region.to_owned());
+    let sts_url = variable("AWS_ENDPOINT_URL_STS").or(variable("AWS_ENDPOINT_URL"));
+    let sts_url =
+        sts_url.unwrap_or_else(|| format!("https://sts.{}", sts_endpoint::regional_domain(&region)));
+    if let Some((role, token_file)) = variable("AWS_ROLE_ARN").zip(variable("AWS_WEB_IDENTITY_TOKEN_FILE")) {
+        return Some(SharedCredentialsProvider::new(WebIdentityProvider::for_role(
+            role, token_file, sts_url,
+        )));
+    }
+    let agent_url = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").or(variable(aws::URL_ENV_VAR))?;
+    if agent_url.ends_with(aws::CREDENTIALS_ENDPOINT_PATH) {
+        return None;
+    }
+    let clock_skew = ClockSkewTracker::default();
+    let http = clock_skew.wrap_client(http::proxy_aware_client(TrustRoots::SystemAndBundle(None)));
+    Some(SharedCredentialsProvider::new(AgentCredentials {
+        region: Region::new(region),
+        sts_url,
+        http,
+        clock_skew,
+    }))
+}
+
+/// Provides credentials from a container endpoint, such as the agent of EKS Pod Identity.
+#[derive(Debug)]
+struct AgentCredentials {
+    region: Region,
+    sts_url: String,
+    http: SharedHttpClient,
+    clock_skew: ClockSkewTracker,
+}
+
+impl AgentCredentials {
+    async fn credentials(&self) -> provider::Result {
+        let config = ProviderConfig::default().with_http_client(self.http.clone());
+        let agent = EcsCredentialsProvider::builder().configure(&config).build();
+        let mut credentials = self.clock_skew.adjust_expiry(agent.provide_credentials().await?);
+        // Credentials without an account may be for another store, and must not be shown to AWS.
+        if credentials.account_id().is_some()
+            && let Some(role) = self.look_up_role(&credentials).await
+        {
+            credentials.set_property(Principal::for_role(&self.sts_url, &role, ""));
+        }
+        Ok(credentials)
+    }
+
+    /// Asks STS for the role, which the Pod Identity agent does not tell. This needs no permission.
+    async fn look_up_role(&self, credentials: &Credentials) -> Option<String> {
+        let config = Config::builder()
+            .behavior_version(BehaviorVersion::latest())
+            .endpoint_url(&self.sts_url)
+            .region(self.region.clone())
+            .http_client(self.http.clone())
+            .credentials_provider(credentials.clone())
+            .timeout_config(TimeoutConfig::builder().operation_timeout(ROLE_LOOKUP_TIMEOUT).build())
+            .build();
+        let caller = Client::from_conf(config).get_caller_identity().send().await.inspect_err(|error| {
+            tracing::warn!(
+                error = format_error_chain(error),
+                "failed to look up the pod's role, so cached permissions end with this session; let the pod reach STS"
+            );
+        });
+        let arn = caller.ok()?.arn?;
+        let (role, _session) = arn.rsplit_once('/')?;
+        role.contains(":assumed-role/").then(|| role.to_owned())
+    }
+}
+
+impl ProvideCredentials for AgentCredentials {
+    fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
+    where
+        Self: 'a,
+    {
+        future::ProvideCredentials::new(self.credentials())
+    }
+}
