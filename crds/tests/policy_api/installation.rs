@@ -8,8 +8,11 @@ use testkit::{apiserver::ApiServer, repo_root};
 
 use super::reapply::kubectl_ok;
 
+/// The API server allows 256 KiB of annotations. The chart and deployment tools add labels and annotations.
+const MAX_APPLIED_SIZE: usize = 252 * 1024;
+
 #[test]
-fn plain_apply_installs_crds_under_200_kb() -> Result<()> {
+fn plain_apply_installs_crds_with_room_for_annotations() -> Result<()> {
     let server = ApiServer::start_without_crds()?;
     for name in ["sidecarpolicies", "clustersidecarpolicies"] {
         let file = repo_root().join(format!("crds/{name}.yaml"));
@@ -18,7 +21,7 @@ fn plain_apply_installs_crds_under_200_kb() -> Result<()> {
         let crd: Value = serde_json::from_slice(&output.stdout)?;
         let applied = &crd["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"];
         let size = applied.as_str().map(str::len);
-        ensure!(size.is_some_and(|size| size < 200_000), "{name} has {size:?} bytes as JSON");
+        ensure!(size.is_some_and(|size| size < MAX_APPLIED_SIZE), "{name} has {size:?} bytes as JSON");
     }
     Ok(())
 }
@@ -65,7 +68,9 @@ async fn explain_describes_listeners_and_their_sections() -> Result<()> {
         ("sidecarpolicy.spec.http.authentication.jwt", "Default: 30s."),
         ("sidecarpolicy.spec.tcp.tls", "Requests client certificates"),
         ("clustersidecarpolicy.spec.http.authentication", "Defaults to all authenticated clients."),
-        ("clustersidecarpolicy.spec.http.sites", "Fields as in spec.tcp.backendTls."),
+        ("clustersidecarpolicy.spec.http.sites", "Uses TLS for requests and health checks"),
+        ("clustersidecarpolicy.spec.http.sites.backends.service", "The endpoints of a Kubernetes Service."),
+        ("clustersidecarpolicy.spec.kv", "A key-value store"),
         ("clustersidecarpolicy.spec.mesh.allow", "Defaults to all ports."),
     ] {
         let text = kubectl_ok(&["explain", path], "").await?.split_whitespace().collect::<Vec<_>>().join(" ");
