@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 /// The settings that allow more when they are unset, by the path of their object. Paths pass through lists.
-pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 24] = [
+pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 26] = [
     ("spec", &["capture", "mesh"]),
     ("spec.awsCredentials", &["sessionPolicy"]),
     ("spec.defaults.http", &["maxBodySize", "rateLimits"]),
@@ -25,6 +25,8 @@ pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 24] = [
     ("spec.mesh.allow.requests", &["grpcMethod", "method", "path"]),
     ("spec.mesh.allow.requests.grpcMethod", &["method"]),
     ("spec.mesh.open", &["to"]),
+    ("spec.s3", &["caSecret", "credentialsSecret", "endpoint"]),
+    ("spec.s3.cache", &["immutable"]),
     ("spec.tcp", &["backendTls", "tls"]),
     ("spec.tcp.backendTls", &["caSecret", "identity"]),
     ("spec.tcp.backendTls.identity", &["accounts"]),
@@ -34,8 +36,8 @@ pub(crate) const SECURITY_SETTINGS: [(&str, &[&str]); 24] = [
 ];
 
 /// The other settings whose presence turns a feature on. An empty one is accepted with a warning.
-const FEATURE_SETTINGS: [(&str, &[&str]); 23] = [
-    ("spec", &["awsCredentials", "defaults", "files", "kv"]),
+const FEATURE_SETTINGS: [(&str, &[&str]); 25] = [
+    ("spec", &["awsCredentials", "defaults", "files", "kv", "s3"]),
     ("spec.defaults.http", &["accessLog", "tracing"]),
     ("spec.files.items", &["reload"]),
     ("spec.http", &["accessLog", "cache", "service", "tracing"]),
@@ -51,6 +53,8 @@ const FEATURE_SETTINGS: [(&str, &[&str]); 23] = [
     ("spec.http.tracing", &["export"]),
     ("spec.injection", &["proxy", "rollout"]),
     ("spec.kv", &["peers", "redis", "snapshot"]),
+    ("spec.s3.cache", &["group", "members"]),
+    ("spec.s3.cache.group", &["members"]),
     ("spec.tcp", &["accessLog", "rebalance", "service"]),
     ("spec.tcp.backendTls", &["clientCertificate", "clientCertificateSecret"]),
     ("spec.tcp.health", &["http", "mysql", "postgres", "redis"]),

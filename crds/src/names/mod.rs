@@ -19,6 +19,11 @@ pub const REDIRECT_CONTAINER: &str = "sidecar-redirect";
 /// group. The sidecar's default group would not work, because applications often use it too.
 pub const REDIRECT_EXEMPT_GID: u32 = 15470;
 
+/// Name of the listener that a policy's `s3` stands for.
+pub const S3_LISTENER: &str = "s3";
+/// Loopback port of that listener.
+pub const S3_PORT: u16 = 15469;
+
 /// Port that serves `/live`, `/ready` and `/metrics` on the pod IP.
 pub const ADMIN_PORT: u16 = 15470;
 
@@ -98,6 +103,20 @@ pub mod aws {
     pub const CREDENTIALS_ENDPOINT_PATH: &str = "/aws/credentials";
     pub const URL_ENV_VAR: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
     pub const AUTHORIZATION_ENV_VAR: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+
+    /// Returns the domain of the endpoints in a region's partition.
+    pub fn domain_for_region(region: &str) -> &'static str {
+        const DOMAINS: [(&str, &str); 6] = [
+            ("cn-", "amazonaws.com.cn"),
+            ("eusc-", "amazonaws.eu"),
+            ("us-iso-", "c2s.ic.gov"),
+            ("us-isob-", "sc2s.sgov.gov"),
+            ("eu-isoe-", "cloud.adc-e.uk"),
+            ("us-isof-", "csp.hci.ic.gov"),
+        ];
+        let found = DOMAINS.into_iter().find(|(prefix, _)| region.starts_with(prefix));
+        found.map_or("amazonaws.com", |(_, domain)| domain)
+    }
 }
 
 /// Annotation keys. They apply to pods unless noted otherwise.
@@ -120,6 +139,8 @@ pub mod annotations {
     pub const REWRITE_PROBES: &str = "sidecar.io/rewrite-probes";
     /// On a Namespace: comma-separated namespaces whose policies may use its Services, or `*`.
     pub const EXPORT_TO: &str = "sidecar.io/export-to";
+    /// On a ServiceAccount: `"true"` tells `check` that it has an EKS Pod Identity association.
+    pub const POD_IDENTITY: &str = "sidecar.io/pod-identity";
     /// On a policy: the sidecar images that are as new as the operator, separated by commas.
     pub const CURRENT_IMAGES: &str = "sidecar.io/current-images";
 

@@ -95,6 +95,14 @@ pub struct CacheGroupMembers {
     #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_NAME_PATTERN))]
     pub policy: String,
 
-    /// The ServiceAccount that a member must have.
-    pub account: AccountPattern,
+    /// The ServiceAccount that a member must have. Defaults to the one in the same namespace whose name is `policy`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<AccountPattern>,
+}
+
+impl CacheGroupMembers {
+    /// Returns the members' ServiceAccount for readers in `namespace`, or `None` if that is no valid name.
+    pub fn account_in(&self, namespace: &str) -> Option<AccountPattern> {
+        self.account.clone().or_else(|| format!("{namespace}/{}", self.policy).parse().ok())
+    }
 }

@@ -19,6 +19,7 @@ mod proxy;
 mod replacement;
 mod rollout;
 mod routes;
+mod s3;
 mod secret;
 mod server_check;
 mod service;
@@ -61,9 +62,10 @@ pub use proxy::{ForwardProxy, ProxyUrlSecret};
 pub use replacement::{ControllerReference, PodReplacement, ReplacementState};
 pub use rollout::{PromotionMode, Rollout, RolloutPhase, RolloutStatus};
 pub use routes::{service_for_backend_ref as routed_service, service_for_mirror_ref};
+pub use s3::{S3CacheSpec, S3Spec};
 use schemars::JsonSchema;
 pub use secret::SecretReference;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
 pub use server_check::{HealthCheckPassword, PasswordSecret, ServerCheckSpec};
 pub use service::{ServicePort, ServiceReference};
@@ -77,6 +79,7 @@ pub use trace::{HeadersSecret, TraceHeaders, TracingSpec};
 use crate::{
     config::Transport,
     listener::{ListenerKind, ListenerView},
+    names::S3_LISTENER,
     schema,
     settings::all_listeners,
 };
@@ -136,8 +139,9 @@ const DEFAULT_SITE_NAME: &str = "main";
     ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
-#[serde(rename_all = "camelCase")]
-#[schemars(extend("x-kubernetes-validations" = [json!({
+// `remote` turns the derived code into functions, which the implementations below wrap.
+#[serde(rename_all = "camelCase", remote = "Self")]
+#[schemars(!remote, extend("x-kubernetes-validations" = [json!({
     "rule": "!has(self.http) || self.http.all(l, !l.address.startsWith('unix:') || self.injection.volumeMounts.exists(m, l.address.startsWith('unix:' + m.mountPath + '/')))",
     "message": "a listener's Unix socket must be in a pod volume: add the volume to injection.volumeMounts",
     "refusedIf": "a listener's Unix socket is outside `injection.volumeMounts`",
@@ -205,6 +209,14 @@ const DEFAULT_SITE_NAME: &str = "main";
     "rule": "!has(self.mesh) || self.injection.mode != 'Container'",
     "message": "mesh needs a native sidecar, which starts before the application: set injection.mode to Auto or Native",
     "refusedIf": "`mesh` is set and `injection.mode` is `Container`",
+}), json!({
+    "rule": "!has(self.s3) || !has(self.http) || self.http.all(l, l.name != 's3' && (!has(l.port) || l.port != 15469))",
+    "message": "s3 adds a listener named s3 on port 15469, so other listeners must not use that name or port",
+    "refusedIf": "`s3` is set and an `http` listener is named `s3` or uses port 15469",
+}), json!({
+    "rule": "!has(self.s3) || !has(self.s3.cache) || [self.s3.cache].all(c, !has(c.group) || !has(c.name) || (has(self.kv) ? has(self.kv.name) && self.kv.name == c.name : !has(self.http) || self.http.all(b, !has(b.cache) || !has(b.cache.group) || !has(b.cache.name) || b.cache.name == c.name)))",
+    "message": "s3.cache.name must equal kv.name and the names of other cache groups, which find their peers under one name",
+    "refusedIf": "`s3.cache` has `group`, and its `name` differs from that of another group, or from `kv.name` if `kv` is set",
 })]))]
 pub struct SidecarPolicySpec {
     /// Selects the opted-in pods that this policy applies to. Defaults to all opted-in pods in the namespace.
@@ -273,6 +285,12 @@ pub struct SidecarPolicySpec {
     )]
     pub udp: Vec<UdpListenerSpec>,
 
+    /// Caches S3 for unmodified applications. Adds the HTTP listener `s3` on 127.0.0.1:15469, and sets
+    /// `AWS_ENDPOINT_URL_S3` in new pods. The sidecar signs the requests, so every caller in the pod acts as the
+    /// pod's role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3Spec>,
+
     /// A key-value store on 127.0.0.1, shared by all pods of the policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kv: Option<KvSpec>,
@@ -286,7 +304,35 @@ pub struct SidecarPolicySpec {
     pub aws_credentials: Option<AwsCredentialsSpec>,
 }
 
+impl<'de> Deserialize<'de> for SidecarPolicySpec {
+    /// Appends the listener that `s3` stands for to `http`.
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut spec = Self::deserialize(deserializer)?;
+        if let Some(s3) = &spec.s3 {
+            spec.http.push(s3.to_listener().map_err(serde::de::Error::custom)?);
+        }
+        Ok(spec)
+    }
+}
+
+impl Serialize for SidecarPolicySpec {
+    /// Omits the listener that `s3` stands for.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut spec = Cow::Borrowed(self);
+        if let Some(index) = self.s3_listener_index() {
+            spec.to_mut().http.remove(index);
+        }
+        Self::serialize(&spec, serializer)
+    }
+}
+
 impl SidecarPolicySpec {
+    /// Returns the position in `http` of the listener that `s3` stands for.
+    pub fn s3_listener_index(&self) -> Option<usize> {
+        self.s3.as_ref()?;
+        self.http.iter().rposition(|listener| listener.name == S3_LISTENER)
+    }
+
     /// Returns all listeners in order: HTTP first, then TCP, then UDP.
     pub fn listeners(&self) -> impl Iterator<Item = ListenerView<'_, BackendReference>> {
         all_listeners(&self.http, &self.tcp, &self.udp)
@@ -300,7 +346,12 @@ impl SidecarPolicySpec {
         ListenerView { kind, index, .. }: &ListenerView<'_, BackendReference>,
     ) {
         match kind {
-            ListenerKind::Http => self.http.extend(other.http.get(*index).cloned()),
+            ListenerKind::Http => {
+                self.http.extend(other.http.get(*index).cloned());
+                if other.s3_listener_index() == Some(*index) {
+                    self.s3.clone_from(&other.s3);
+                }
+            }
             ListenerKind::Tcp => self.tcp.extend(other.tcp.get(*index).cloned()),
             ListenerKind::Udp => self.udp.extend(other.udp.get(*index).cloned()),
         }

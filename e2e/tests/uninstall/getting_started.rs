@@ -92,6 +92,7 @@ async fn example_commands_work() -> Result<()> {
         (
             &[
                 ("storage.yaml", "successfully rolled out"),
+                ("s3.yaml", object),
                 ("cache-deployment.yaml", object),
                 ("cache-group.yaml", "detail=group"),
                 ("cluster-policy.yaml", object),

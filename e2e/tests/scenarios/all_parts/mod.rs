@@ -3,6 +3,7 @@
 
 mod manifests;
 mod reports;
+mod s3_shorthand;
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -11,6 +11,7 @@ mod policies;
 mod prediction;
 mod rejections;
 mod releases;
+mod s3;
 mod suggestions;
 
 use std::fs;

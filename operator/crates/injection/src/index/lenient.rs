@@ -28,7 +28,8 @@ pub struct UnparsablePolicy {
 
 /// Spec fields that enable a sidecar feature. A cluster policy that sets `defaults` but none of these fields
 /// matches no pods.
-const SIDECAR_FEATURE_FIELDS: [&str; 7] = ["http", "tcp", "udp", "mesh", "kv", "files", "awsCredentials"];
+const SIDECAR_FEATURE_FIELDS: [&str; 8] =
+    ["http", "tcp", "udp", "s3", "mesh", "kv", "files", "awsCredentials"];
 
 impl UnparsablePolicy {
     /// Returns a spec field if it is present and valid.

@@ -149,7 +149,11 @@ fn find_listener_conflict(
     new: &ListenerView<'_, BackendReference>,
 ) -> Option<(String, &'static str)> {
     if let Some(other) = spec.listeners().find(|other| other.name == new.name) {
-        return Some((format!("listener {} already exists", other.name), "Give it a different name"));
+        let remedy = match addition.spec.s3.is_some() && new.name == names::S3_LISTENER {
+            true => "Keep s3 in only one policy, and give no other listener that name",
+            false => "Give it a different name",
+        };
+        return Some((format!("listener {} already exists", other.name), remedy));
     }
     if let Some(other) = spec.listeners().find(|other| new.conflicts_with(other)) {
         return Some((format!("listener {} uses the same port", other.name), "Give it a different port"));

@@ -21,11 +21,11 @@ const ENDPOINT_VARIABLE_PREFIX: &str = "AWS_CONTAINER_";
 
 /// Environment variables for the AWS region. The Go and JavaScript SDKs read only `AWS_REGION`, and boto3
 /// reads only `AWS_DEFAULT_REGION`.
-const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+pub(super) const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 
 /// Environment variables that select an AWS configuration file. Setting [`REGION_VARIABLES`] would override
 /// the region in that file.
-const PROFILE_VARIABLES: [&str; 2] = ["AWS_PROFILE", "AWS_CONFIG_FILE"];
+pub(super) const PROFILE_VARIABLES: [&str; 2] = ["AWS_PROFILE", "AWS_CONFIG_FILE"];
 
 pub(super) fn credentials_volume() -> Value {
     json!({"name": volumes::CREDENTIALS, "emptyDir": {"medium": "Memory", "sizeLimit": volumes::CREDENTIALS_SIZE}})
@@ -54,7 +54,8 @@ pub(super) fn check_volume_name(pod: &PodView<'_>, policy: &SidecarPolicy) -> Re
 pub(super) fn aws_env_patch(pod: &PodView<'_>, policy: &SidecarPolicy) -> Vec<PatchOperation> {
     let region = aws_region::for_policy(&policy.spec);
     let patch_container = |(path, container): (String, &Value)| {
-        let region = region.filter(|_| !sets_region(container) && !may_set_region_via_env_from(container));
+        let region =
+            region.filter(|_| !sets_region(container) && !may_set_via_env_from(container, &REGION_VARIABLES));
         let region = region.map(|region| REGION_VARIABLES.map(|name| json!({"name": name, "value": region})));
         // Keep this order: `injected_env_indices` recognizes the region variables by their position between
         // `url` and `authorization`.
@@ -86,7 +87,7 @@ pub(super) fn credential_warnings(pod: &PodView<'_>, policy: &SidecarPolicy) -> 
                 "container {name} ignores awsCredentials: it has {other}, as with EKS Pod Identity"
             ));
         }
-        let is_skipped = may_set_region_via_env_from(container)
+        let is_skipped = may_set_via_env_from(container, &REGION_VARIABLES)
             && !sets_region(container)
             && !has_credentials_endpoint(container);
         region.filter(|_| is_skipped).map(|region| {
@@ -133,13 +134,13 @@ fn sets_region(container: &Value) -> bool {
         .any(|name| REGION_VARIABLES.contains(&name) || PROFILE_VARIABLES.contains(&name))
 }
 
-/// Returns `true` if the container's `envFrom` might set a region. The webhook cannot read those sources, and
-/// an injected `env` entry would override them.
-fn may_set_region_via_env_from(container: &Value) -> bool {
+/// Returns `true` if the container's `envFrom` might set one of these variables. The webhook cannot read those
+/// sources, and an injected `env` entry would override them.
+pub(super) fn may_set_via_env_from(container: &Value, names: &[&str]) -> bool {
     let mut sources = container.get("envFrom").and_then(Value::as_array).into_iter().flatten();
     sources.any(|source| {
         let prefix = source.get("prefix").and_then(Value::as_str).unwrap_or_default();
-        REGION_VARIABLES.iter().any(|name| name.starts_with(prefix))
+        names.iter().any(|name| name.starts_with(prefix))
     })
 }
 

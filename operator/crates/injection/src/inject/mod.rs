@@ -41,6 +41,7 @@ mod requirements;
 mod resources;
 pub mod restored_pod;
 pub mod rollout;
+pub mod s3;
 pub mod select;
 pub mod services;
 mod start_order;
@@ -344,10 +345,9 @@ fn inject_opted_in_pod(
         conflict::check_ports(pod, &policy, template.placement)?;
         let mut warnings = Vec::new();
         let current = template::acceptable_template_hashes(&policy, &annotations, platform, settings)?;
-        if annotations
-            .get(annotations::SIDECAR_TEMPLATE_HASH)
-            .is_some_and(|recorded| !current.contains(recorded))
-        {
+        let hash = annotations.get(annotations::SIDECAR_TEMPLATE_HASH);
+        let is_outdated = hash.is_some_and(|recorded| !current.contains(recorded));
+        if is_outdated {
             warnings.push(format!(
                 "the manifest's sidecar is outdated for policy {}: run operator inject on it again",
                 policy.name_any()
@@ -359,6 +359,9 @@ fn inject_opted_in_pod(
         let decision =
             build_reinjection(pod, container, &policy, &annotations, &template, &traffic, warnings);
         let decision = start_order::restore(decision, request.pod, traffic.mesh.record.capture.is_some());
+        // An outdated sidecar may predate `s3`, and be unable to serve it.
+        let serves_s3 = !is_outdated || s3::is_configured(pod);
+        let decision = if serves_s3 { s3::configure(decision, request.pod, &policy.spec) } else { decision };
         return Ok(requirements::record(decision, pod, &unmet));
     }
     conflict::check_reserved_names(pod)?;
@@ -410,7 +413,7 @@ fn inject_opted_in_pod(
     warnings.extend(traffic.captured.warnings.iter().cloned());
     warnings.extend(traffic.exemption_warning(pod, &template));
     let decision = build_full_injection(pod, &policy, template, &profile, &traffic, warnings)?;
-    Ok(requirements::record(decision, pod, &unmet))
+    Ok(requirements::record(s3::configure(decision, request.pod, &policy.spec), pod, &unmet))
 }
 
 /// The changes that route a pod's traffic through its sidecar.

@@ -76,6 +76,8 @@ pub(super) struct SidecarTemplate {
     /// The explicit `awsCredentials.region`, which is part of the template hash. An inferred region is left
     /// out, so that an operator upgrade does not mark pods as outdated.
     aws_region: Option<String>,
+    /// The region of the policy's `s3`, which gives variables to user containers.
+    s3_region: Option<String>,
     /// All hostnames that the policy routes through the sidecar, including any that a given pod skips.
     captured_hostnames: Vec<String>,
     /// The capture that the policy's mesh requests, even if a given pod cannot have it.
@@ -289,6 +291,7 @@ impl SidecarTemplate {
             files_mount_path,
             serves_aws_credentials,
             aws_region,
+            s3_region: policy.spec.s3.as_ref().map(|s3| s3.region.clone()),
             captured_hostnames: names,
             added_kv_group: kv_group::added_store(policy).map(str::to_owned),
             named_group: Some(kv_group::main_group(policy))
@@ -379,6 +382,8 @@ impl SidecarTemplate {
             #[serde(skip_serializing_if = "Option::is_none")]
             aws_region: Option<&'a String>,
             #[serde(skip_serializing_if = "Option::is_none")]
+            s3_region: Option<&'a String>,
+            #[serde(skip_serializing_if = "Option::is_none")]
             mesh: Option<MeshCapture>,
             #[serde(skip_serializing_if = "Option::is_none")]
             kv_group: Option<&'a String>,
@@ -393,6 +398,7 @@ impl SidecarTemplate {
             files_at: self.files_mount_path.as_ref(),
             names: &self.captured_hostnames,
             aws_region: self.aws_region.as_ref(),
+            s3_region: self.s3_region.as_ref(),
             mesh: self.mesh_capture,
             kv_group: self.added_kv_group.as_ref(),
             named_group: self.named_group.as_ref(),

@@ -14,6 +14,7 @@ use super::{
     patch,
     pod::{PodView, is_injected_container, mounts_config, name},
     pull_secrets::{self, PULL_SECRETS_PATH},
+    s3,
 };
 
 /// Volumes that an injection may add.
@@ -91,7 +92,10 @@ pub fn injected_paths(pod: &Value) -> Vec<String> {
                 is_injected_volume,
             ));
             let variables = container.get("env").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-            let injected = credentials::injected_env_indices(variables);
+            let mut injected = credentials::injected_env_indices(variables);
+            injected.extend(s3::injected_env_indices(variables));
+            injected.sort_unstable();
+            injected.dedup();
             paths.extend(removal_paths_for_indices(
                 &format!("/spec/{list}/{index}/env"),
                 variables.len(),

@@ -117,6 +117,10 @@ impl InjectedPod {
         self.annotations.get(key).map_or("", String::as_str)
     }
 
+    pub(super) fn account_needing_role(&self) -> Option<String> {
+        inject::s3::account_needing_role(&self.spec, &self.policy.spec)
+    }
+
     /// Lists the names and ports whose calls reach the sidecar.
     pub(super) fn describe_capture(&self, namespace: &str, domain: &str) -> Option<Finding> {
         let suffixes = [format!(".{namespace}.svc.{domain}"), format!(".svc.{domain}")];

@@ -30,6 +30,8 @@ pub struct Forecast {
     pub policies: Vec<Vec<Finding>>,
     /// The findings for each workload, in the same order.
     pub workloads: Vec<Vec<Finding>>,
+    /// For each workload, the ServiceAccount that must give its new pods an AWS role, if any.
+    pub accounts_needing_role: Vec<Option<String>>,
 }
 
 /// Predicts what `change` does to `workloads`. If nothing changes, predicts what replacing their pods does.
@@ -62,6 +64,7 @@ pub fn predict(change: &PolicyChange, workloads: &[Workload], environment: &Envi
     Forecast {
         policies: change.proposed.iter().map(check_proposed).collect(),
         workloads: cases.iter().map(check_workload).collect(),
+        accounts_needing_role: cases.iter().map(|case| case.new.injected()?.account_needing_role()).collect(),
     }
 }
 

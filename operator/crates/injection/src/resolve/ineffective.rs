@@ -44,6 +44,11 @@ pub fn policy_warnings(spec: &SidecarPolicySpec, is_combined: bool) -> Vec<Probl
         check_unix_sockets(spec, &mut warnings);
         check_pod_settings(spec, &config, &mut warnings);
     }
+    if let Some(index) = spec.s3_listener_index() {
+        for warning in &mut warnings {
+            warning.path = warning.path.replace(&format!("http[{index}]"), "s3");
+        }
+    }
     warnings
         .into_iter()
         .map(|warning| warning.with_path_prefix("spec"))

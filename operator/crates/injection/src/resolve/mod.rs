@@ -288,7 +288,10 @@ impl<'a> PolicyResolver<'a> {
                     port,
                     members: self.resolve_peer_services(kv_group::cache_service_name(owner), None),
                     certificate: None,
-                    member_account: group.members.as_ref().map(|members| members.account.clone()),
+                    member_account: group
+                        .members
+                        .as_ref()
+                        .and_then(|members| members.account_in(self.namespace)),
                     readers: group.readers.clone(),
                 }));
             }

@@ -1,6 +1,7 @@
 //! `kubectl sidecar check`: checks cluster prerequisites, the installed operator, and policies. It makes no
 //! changes, and reports anything that the user cannot read as unknown.
 
+mod aws_identity;
 mod denials;
 mod mesh;
 mod proposed;

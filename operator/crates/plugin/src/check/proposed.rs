@@ -9,7 +9,10 @@ use kube::{Client, ResourceExt};
 use operator_injection::prediction::{self, Effect, Workload};
 use serde::Serialize;
 
-use super::{mesh, references::load_service_references, selector::describe_unmatched_selector};
+use super::{
+    aws_identity::check_account, mesh, references::load_service_references,
+    selector::describe_unmatched_selector,
+};
 use crate::{
     finding::{Finding, Severity},
     manifests::{
@@ -64,6 +67,12 @@ impl FileCheck<'_> {
             problems.push(found);
         }
         let mut forecast = inputs.predict();
+        let accounts = inputs.workloads.iter().zip(&forecast.accounts_needing_role);
+        for ((workload, account), found) in accounts.zip(&mut forecast.workloads) {
+            if let Some(account) = account {
+                found.extend(check_account(&workload.namespace, account, &files.documents, client).await);
+            }
+        }
         // The forecast lacks the invalid policy, which may be meant for any workload.
         if has_invalid_policy && forecast.workloads.iter().any(|found| !found.is_empty()) {
             forecast.workloads.clear();
@@ -222,6 +231,32 @@ spec:
         file.write_all(text.as_bytes()).unwrap();
         let findings = check_files(&[file.path().to_owned()], None, "shop").await.unwrap();
         findings.into_iter().map(|finding| (finding.severity, finding.text)).collect()
+    }
+
+    #[tokio::test]
+    async fn s3_needs_an_identity() {
+        let workload = deployment("app: client", "sidecar.io/inject: 'true'");
+        for (spec, annotation, fails) in [
+            ("s3: {region: a}", "", true),
+            ("s3: {region: a}", "eks.amazonaws.com/role-arn: ''", true),
+            ("s3: {region: a}", "eks.amazonaws.com/role-arn: a", false),
+            ("s3: {region: a}", "sidecar.io/pod-identity: 'true'", false),
+            ("s3: {region: a}, awsCredentials: {sts: 'https://sts.invalid'}", "", false),
+            ("s3: {region: a, credentialsSecret: {name: a}}", "", false),
+            ("s3: {region: a, cache: {group: {readers: [shop/job]}}}", "", false),
+        ] {
+            let results = check_text(&format!(
+                "apiVersion: sidecar.io/v1alpha1\nkind: SidecarPolicy\nmetadata: {{name: s3}}\nspec: {{{spec}}}\n---\n\
+                 kind: ServiceAccount\nmetadata: {{name: default, annotations: {{{annotation}}}}}\n---\n{workload}"
+            ))
+            .await;
+            let error = results.iter().find(|(severity, _)| *severity == Severity::Error);
+            assert_eq!(
+                error.map(|(_, text)| text.contains("no AWS role")),
+                fails.then_some(true),
+                "{results:?}"
+            );
+        }
     }
 
     #[tokio::test]

@@ -109,6 +109,7 @@ spec:
   - {name: api, hostnames: [api.example.com], port: 443}
   - {name: db, service: {name: db, port: 8080}}
   kv: {}
+  s3: {region: eu-central-1}
   files: {mountPath: /config, items: [{path: a.json, key: /a, mode: '0644'}]}
   awsCredentials: {roleArn: 'arn:aws:iam::123456789012:role/a'}
 ---

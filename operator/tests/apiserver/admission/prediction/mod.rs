@@ -82,7 +82,7 @@ async fn apply(ns: &Namespace, policy: &Value) -> Result<SidecarPolicy> {
     .await
 }
 
-async fn check_file(ns: &Namespace, manifest: &Value, flags: &[&str]) -> Result<CommandOutput> {
+pub(super) async fn check_file(ns: &Namespace, manifest: &Value, flags: &[&str]) -> Result<CommandOutput> {
     let file = tempfile::NamedTempFile::new()?;
     fs::write(&file, manifest.to_string())?;
     let path = file.path().to_string_lossy();

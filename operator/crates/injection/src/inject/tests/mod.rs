@@ -16,6 +16,7 @@ mod pod_profile;
 mod properties;
 mod proxy;
 mod requirements;
+mod s3;
 mod selection;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -1,0 +1,26 @@
+# Caches S3 for a pod that has no settings of its own. It needs the MinIO of storage.yaml. On EKS, keep only `region`:
+# the sidecar then signs with the pod's role.
+#
+#   kubectl apply -f deploy/examples/s3.yaml
+#   kubectl -n storage run s3-client --image localhost/sidecar-demo:1 --annotations sidecar.io/inject=true -- sleep 1h
+#   kubectl -n storage wait pod/s3-client --for condition=Ready --timeout 5m
+#   kubectl -n storage exec s3-client -- sh -c 'curl -fsS $AWS_ENDPOINT_URL_S3/texts/in/hello'
+apiVersion: v1
+kind: Secret
+metadata:
+  name: s3-client
+  namespace: storage
+stringData: {accessKey: demo, secretKey: demo-password}
+---
+apiVersion: sidecar.io/v1alpha1
+kind: SidecarPolicy
+metadata:
+  name: s3-client
+  namespace: storage
+spec:
+  podSelector:
+    matchLabels: {run: s3-client}
+  s3:
+    region: us-east-1
+    endpoint: http://minio:9000
+    credentialsSecret: {name: s3-client}

@@ -1,0 +1,60 @@
+//! A client that knows only its injected variables uses MinIO through `spec.s3` and a Strict mesh.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use e2e::with_namespace;
+use serde_json::json;
+use testkit::{
+    eventually,
+    manifests::{policy, with_injection_enabled},
+};
+
+use super::{
+    load_image,
+    manifests::{OBJECT_LINES, minio, services, shell_pod},
+};
+
+const CURL: &str =
+    "curl -fsS --aws-sigv4 aws:amz:$AWS_REGION:s3 --user $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY";
+
+#[tokio::test]
+async fn unmodified_client_writes_and_hits_cache() -> Result<()> {
+    with_namespace("s3-shorthand", async |ns| {
+        load_image(ns).await?;
+        let [_, service, _] = services();
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"},
+            "stringData": {"accessKey": "test", "secretKey": "test-password"},
+        });
+        let mut mesh = policy("mesh", &[]);
+        mesh["spec"] = json!({"capture": "Redirect", "mesh": {"mode": "Strict"}});
+        let mut s3 = policy("s3", &[]);
+        s3["spec"] = json!({
+            "combine": true,
+            "podSelector": {"matchLabels": {"app": "client"}},
+            "s3": {"region": "us-east-1", "endpoint": "http://minio:9000", "credentialsSecret": {"name": "key"}},
+        });
+        ns.apply(&[service, secret, mesh]).await?;
+        ns.apply_policy(&s3).await?;
+        let client = shell_pod("client", "trap exit TERM; sleep 3600 & wait");
+        ns.apply(&[minio(), client].map(with_injection_enabled)).await?;
+        ns.wait_for_pod_ready("minio").await?;
+        ns.wait_for_pod_ready("client").await?;
+
+        let read = format!("{CURL} -o /tmp/body -w '%header{{cache-status}}' $AWS_ENDPOINT_URL_S3/data/numbers");
+        eventually(Duration::from_secs(60), "a read comes from the cache", async || {
+            let status = ns.exec("client", &["sh", "-c", &read]).await?;
+            ensure!(status.contains("fwd-status=304"), "{status}");
+            Ok(Some(()))
+        })
+        .await?;
+        let copy = format!(
+            "{CURL} -T /tmp/body $AWS_ENDPOINT_URL_S3/data/copy
+{CURL} -o /tmp/copy $AWS_ENDPOINT_URL_S3/data/copy
+seq {OBJECT_LINES} | cmp - /tmp/copy"
+        );
+        ns.exec("client", &["sh", "-ec", &copy]).await.map(drop)
+    })
+    .await
+}

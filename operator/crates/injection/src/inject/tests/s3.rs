@@ -1,0 +1,255 @@
+//! Tests the expansion of `spec.s3`, and the variables that it gives to a pod.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crds::policy::{ClusterSidecarPolicySpec, SidecarPolicy};
+use serde_json::{Value, json};
+
+use super::{NATIVE, NO_NATIVE_SIDECARS, credentials::container, decide, inject_pod, pod, policy};
+use crate::{
+    index::{Index, ObjectKey},
+    inject::{InjectDecision, uninject::without_sidecar},
+    resolve::{ineffective::policy_warnings, resolve, validate::policy_errors},
+};
+
+const ENDPOINT: &str = "AWS_ENDPOINT_URL_S3";
+const URL: &str = "http://127.0.0.1:15469";
+const IRSA: [(&str, &str); 2] =
+    [("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/a"), ("AWS_WEB_IDENTITY_TOKEN_FILE", "/eks/token")];
+const POD_IDENTITY: [(&str, &str); 2] = [
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://agent.invalid/v1/credentials"),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/eks/token"),
+];
+
+fn s3_policy(mut s3: Value) -> [Arc<SidecarPolicy>; 1] {
+    s3.as_object_mut().unwrap().entry("region").or_insert(json!("eu-central-1"));
+    [policy("data", json!({"s3": s3}))]
+}
+
+fn secret_policy() -> [Arc<SidecarPolicy>; 1] {
+    s3_policy(json!({"credentialsSecret": {"name": "key"}}))
+}
+
+fn to_env(variables: &[(&str, &str)]) -> Vec<Value> {
+    variables.iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
+}
+
+fn aws_variables<'a>(pod: &'a Value, name: &str) -> BTreeMap<&'a str, &'a str> {
+    let mut variables = BTreeMap::new();
+    for variable in container(pod, name)["env"].as_array().into_iter().flatten() {
+        if let Some(name) = variable["name"].as_str().filter(|name| name.starts_with("AWS_")) {
+            assert_eq!(
+                variables.insert(name, variable["value"].as_str().unwrap()),
+                None,
+                "{name} is set twice"
+            );
+        }
+    }
+    variables
+}
+
+/// Imitates amazon-eks-pod-identity-webhook, which adds to each container what it lacks.
+fn run_eks_webhook(mut pod: Value, identity: [(&str, &str); 2]) -> Value {
+    let region = [("AWS_DEFAULT_REGION", "eu-west-1"), ("AWS_REGION", "eu-west-1")];
+    let mount = json!({"name": "eks", "mountPath": "/eks", "readOnly": true});
+    let lists = pod["spec"].as_object_mut().unwrap().iter_mut();
+    let lists = lists.filter(|(list, _)| ["containers", "initContainers"].contains(&list.as_str()));
+    for container in lists.flat_map(|(_, containers)| containers.as_array_mut().unwrap()) {
+        for (list, added) in
+            [("env", to_env(&region)), ("env", to_env(&identity)), ("volumeMounts", vec![mount.clone()])]
+        {
+            let items = container[list].as_array().cloned().unwrap_or_default();
+            if !items.iter().any(|item| added.iter().any(|new| new["name"] == item["name"])) {
+                container[list] = [items, added].concat().into();
+            }
+        }
+    }
+    pod
+}
+
+/// Returns the pod for each order of the two webhooks, including their reinvocations.
+fn admit_in_any_order(
+    pod: &Value,
+    policies: &[Arc<SidecarPolicy>],
+    identity: [(&str, &str); 2],
+) -> [Value; 3] {
+    let inject = |pod: &Value| inject_pod(pod, policies, NATIVE);
+    let eks_first = inject(&run_eks_webhook(pod.clone(), identity));
+    let eks_twice = inject(&run_eks_webhook(eks_first.clone(), identity));
+    let pods = [eks_first, eks_twice, inject(&run_eks_webhook(inject(pod), identity))];
+    for pod in &pods {
+        assert_eq!(inject(pod), *pod);
+    }
+    pods
+}
+
+#[test]
+fn expands_to_valid_listener() {
+    for (s3, pointer, expected) in [
+        (json!({}), "/sites/0/backends/0/dns", json!({"host": "s3.eu-central-1.amazonaws.com", "port": 443})),
+        (json!({}), "/sites/0/awsSigv4", json!({"region": "eu-central-1", "asPod": true})),
+        (
+            json!({"region": "cn-north-1"}),
+            "/sites/0/backends/0/dns/host",
+            json!("s3.cn-north-1.amazonaws.com.cn"),
+        ),
+        (json!({"caSecret": {"name": "ca"}}), "/sites/0/tls/caSecret/name", json!("ca")),
+        (json!({"endpoint": "http://minio.storage:9000/"}), "/sites/0/tls", Value::Null),
+        (
+            json!({"endpoint": "http://minio:9000"}),
+            "/sites/0/backends/0/service",
+            json!({"name": "minio", "port": 9000}),
+        ),
+        (json!({"endpoint": "https://minio"}), "/sites/0/tls/serverName", json!("minio")),
+        (
+            json!({"endpoint": "https://minio.storage.svc"}),
+            "/sites/0/backends/0/service/namespace",
+            json!("storage"),
+        ),
+        (json!({"endpoint": "http://localhost:9000"}), "/sites/0/backends/0/dns/host", json!("localhost")),
+        (json!({"endpoint": "https://[fd00::1]"}), "/sites/0/backends/0/addresses", json!(["[fd00::1]:443"])),
+        (json!({"cache": {"local": {"capacity": 0}}}), "/cache", Value::Null),
+        (json!({"cache": {"members": "disks"}}), "/cache/group/members/policy", json!("disks")),
+    ] {
+        let [policy] = s3_policy(s3.clone());
+        assert_eq!(json!(policy.spec.http[0]).pointer(pointer).unwrap_or(&Value::Null), &expected, "{s3}");
+        assert_eq!(policy_errors(&policy), [""; 0], "{s3}");
+        assert_eq!(policy_warnings(&policy.spec, false), [], "{s3}");
+        let written = json!(policy.spec);
+        assert_eq!(written["http"], json!([]));
+        assert_eq!(serde_json::from_value::<ClusterSidecarPolicySpec>(written).unwrap().policy, policy.spec);
+    }
+}
+
+#[test]
+fn reader_trusts_account_of_members_in_its_own_namespace() {
+    let [policy] = s3_policy(json!({"cache": {"members": "disks"}}));
+    let config = resolve(&ObjectKey::new("jobs", "data"), &policy, &Index::default(), "cluster.local").config;
+    assert_eq!(json!(config)["http"][0]["cache"]["group"]["memberAccount"], "jobs/disks");
+}
+
+#[test]
+fn warnings_name_fields_of_shorthand() {
+    let [policy] = s3_policy(json!({"cache": {"local": {"directory": "/disk"}}}));
+    assert_eq!(policy_warnings(&policy.spec, false)[0].path, "spec.s3.cache.local.directory");
+}
+
+#[test]
+fn sidecar_gets_identity_in_any_order_of_webhooks() {
+    for identity in [IRSA, POD_IDENTITY] {
+        for actual in admit_in_any_order(&pod(&[]), &s3_policy(json!({})), identity) {
+            let mut application = aws_variables(&actual, "app");
+            assert_eq!(application.remove("AWS_ALLOW_HTTP"), Some("true"));
+            assert_eq!((application.remove(ENDPOINT), application["AWS_REGION"]), (Some(URL), "eu-west-1"));
+            assert_eq!(aws_variables(&actual, "sidecar"), application);
+            let mounts = container(&actual, "sidecar")["volumeMounts"].as_array().unwrap();
+            assert_eq!(mounts.iter().filter(|mount| mount["mountPath"] == "/eks").count(), 1);
+            assert_eq!(without_sidecar(&actual), run_eks_webhook(pod(&[]), identity));
+        }
+    }
+}
+
+#[test]
+fn container_with_another_role_keeps_it() {
+    let mut original = pod(&[]);
+    original["spec"]["initContainers"] =
+        json!([{"name": "restore", "env": to_env(&[("AWS_ROLE_ARN", "b"), IRSA[1]])}]);
+    for actual in admit_in_any_order(&original, &s3_policy(json!({})), IRSA) {
+        assert_eq!(aws_variables(&actual, "sidecar")["AWS_ROLE_ARN"], IRSA[0].1);
+        assert_eq!(aws_variables(&actual, "app")[ENDPOINT], URL);
+        assert_eq!(aws_variables(&actual, "restore").get(ENDPOINT), None);
+        assert!(aws_variables(&actual, "restore").contains_key("AWS_REGION"));
+    }
+}
+
+#[test]
+fn placeholder_keys_never_hide_role() {
+    let actual = inject_pod(&pod(&[]), &secret_policy(), NATIVE);
+    let variables = aws_variables(&actual, "app");
+    assert_eq!(
+        (variables["AWS_SECRET_ACCESS_KEY"], variables["AWS_REGION"]),
+        ("signed-by-sidecar", "eu-central-1")
+    );
+    assert_eq!(without_sidecar(&actual), pod(&[]));
+    for actual in admit_in_any_order(&pod(&[]), &secret_policy(), IRSA) {
+        assert_eq!(aws_variables(&actual, "app").get("AWS_ACCESS_KEY_ID"), None);
+    }
+}
+
+#[test]
+fn works_with_aws_credentials() {
+    let policies = [policy("data", json!({"s3": {"region": "eu-central-1"}, "awsCredentials": {}}))];
+    let actual = inject_pod(&pod(&[]), &policies, NATIVE);
+    let mut application = aws_variables(&actual, "app");
+    assert_eq!(application.remove("AWS_ALLOW_HTTP"), Some("true"));
+    assert_eq!((application.remove(ENDPOINT), application["AWS_REGION"]), (Some(URL), "eu-central-1"));
+    assert_eq!(aws_variables(&actual, "sidecar"), application);
+    assert_eq!(without_sidecar(&actual), pod(&[]));
+}
+
+#[test]
+fn container_that_could_break_is_left_alone_with_warning() {
+    let proxy = ("HTTP_PROXY", "http://proxy.invalid");
+    let env_from = json!([{"configMapRef": {"name": "settings"}}]);
+    for (mut app, warning) in [
+        (json!({"env": to_env(&[(ENDPOINT, "http://other.invalid")])}), Some("sets AWS_ENDPOINT_URL_S3")),
+        (
+            json!({"env": to_env(&[("AWS_ENDPOINT_URL", "http://other.invalid")])}),
+            Some("sets AWS_ENDPOINT_URL"),
+        ),
+        (json!({"env": to_env(&[("AWS_ACCESS_KEY_ID", "a")])}), Some("its own AWS_ACCESS_KEY_ID")),
+        (json!({"env": to_env(&[proxy, ("NO_PROXY", "localhost")])}), Some("add 127.0.0.1 to NO_PROXY")),
+        (json!({"env": to_env(&[proxy, ("NO_PROXY", "localhost, 127.0.0.1")])}), None),
+        (json!({"envFrom": env_from}), Some("envFrom")),
+        (json!({"envFrom": env_from, "env": to_env(&[(ENDPOINT, URL)])}), None),
+        (json!({"envFrom": [{"prefix": "DB_", "secretRef": {"name": "db"}}]}), None),
+    ] {
+        app["name"] = json!("app");
+        let mut original = pod(&[]);
+        original["spec"]["containers"] = json!([app]);
+        let policies = s3_policy(json!({}));
+        let InjectDecision::Inject { warnings, .. } = decide(&original, &policies, NATIVE) else {
+            panic!("{app}")
+        };
+        let actual = inject_pod(&original, &policies, NATIVE);
+        match warning {
+            Some(warning) => {
+                assert!(warnings[0].contains(warning) && *container(&actual, "app") == app, "{app}")
+            }
+            None => assert!(warnings.is_empty() && aws_variables(&actual, "app")[ENDPOINT] == URL, "{app}"),
+        }
+        assert_eq!(without_sidecar(&actual), original);
+    }
+}
+
+#[test]
+fn init_container_gets_endpoint_only_after_sidecar() {
+    let mut original = pod(&[]);
+    original["spec"]["initContainers"] = json!([{"name": "download"}]);
+    for (platform, expected) in [(NATIVE, true), (NO_NATIVE_SIDECARS, false)] {
+        let actual = inject_pod(&original, &secret_policy(), platform);
+        assert_eq!(aws_variables(&actual, "download").contains_key(ENDPOINT), expected);
+        assert_eq!(aws_variables(&actual, "app")[ENDPOINT], URL);
+    }
+}
+
+#[test]
+fn added_policy_sets_endpoint_only_if_its_listener_is_added() {
+    let addition = policy("more", json!({"combine": true, "s3": {"region": "eu-central-1"}}));
+    for (name, expected) in [("web", true), ("s3", false)] {
+        let main = policy(
+            "data",
+            json!({"http": [{"name": name, "port": 9000, "backends": [{"addresses": ["10.0.0.1:80"]}]}]}),
+        );
+        let actual = inject_pod(&pod(&[]), &[main, Arc::clone(&addition)], NATIVE);
+        assert_eq!(aws_variables(&actual, "app").contains_key(ENDPOINT), expected);
+    }
+}
+
+#[test]
+fn sidecar_that_predates_shorthand_is_outdated() {
+    let old = inject_pod(&pod(&[]), &[policy("data", json!({}))], NATIVE);
+    let decision = decide(&old, &s3_policy(json!({"cache": {"local": {"capacity": 0}}})), NATIVE);
+    let InjectDecision::Inject { patch, warnings, .. } = decision else { panic!("{decision:?}") };
+    assert!(patch.is_empty() && warnings[0].contains("outdated"), "{patch:?} {warnings:?}");
+}
