@@ -1,20 +1,31 @@
-# The project's images. All run as a non-root user and contain only what their binary needs.
+# The project's images. All run as a non-root user, and the released ones contain only what their binary needs.
 #
 #   docker build .                     the operator
 #   docker build --target sidecar .    the sidecar
 #
+# `--build-arg PROFILE=dev` compiles without optimization, as `make demo` does.
 # `make image` builds the binaries once on the host, and replaces the first two stages with:
 # --build-context build=DIR --build-context shell=DIR
 
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --release --locked --workspace --no-default-features --bin operator --bin sidecar --bin workload \
+ARG PROFILE=release
+ARG TARGETARCH
+# Builds for several platforms run at the same time, and would share caches that have the same ID.
+RUN --mount=type=cache,id=sidecar-registry-$TARGETARCH,target=/usr/local/cargo/registry \
+    --mount=type=cache,id=sidecar-target-$TARGETARCH,target=/src/target \
+    case $PROFILE in \
+      release) directory=release flags="--release --no-default-features" ;; \
+      dev) directory=debug flags= ;; \
+      *) echo "PROFILE must be release or dev" >&2; exit 1 ;; \
+    esac \
+    && cargo build --locked --workspace $flags --bin operator --bin sidecar --bin workload \
     && mkdir -p /out/names && ln -s sidecar /out/names/conf \
-    && cp target/*/release/operator target/*/release/sidecar target/*/release/workload /etc/ssl/certs/ca-certificates.crt /out/
+    && cd "target/$(rustc --print host-tuple)/$directory" \
+    && cp operator sidecar workload /etc/ssl/certs/ca-certificates.crt /out/
 
-FROM docker.io/library/debian:bookworm-slim AS shell
+FROM docker.io/library/debian:trixie-slim AS shell
 RUN apt-get update && apt-get install -y --no-install-recommends busybox-static \
     && mkdir -p /out/bin /out/tmp && chmod 1777 /out/tmp && cp /bin/busybox /out/bin/ \
     && for program in $(busybox --list); do [ "$program" = busybox ] || ln -s busybox "/out/bin/$program"; done
@@ -28,6 +39,38 @@ COPY --from=shell /out/ /
 COPY --from=build /out/workload /bin/workload
 USER 65532:65532
 ENTRYPOINT ["/bin/workload"]
+
+# Debian packages neither MinIO nor Helm, so they come from conda-forge.
+FROM docker.io/mambaorg/micromamba:2.3.2 AS minio
+RUN micromamba create --yes --quiet --override-channels --channel conda-forge --prefix /tmp/minio \
+    minio-server=2025.01.20.14.49.07
+
+# For the demo and the tutorial: MinIO, Valkey, curl and the kubectl plugin. `e2e/demo-image` builds the same servers
+# into an image without pulling any.
+FROM docker.io/library/debian:trixie-slim AS demo
+RUN apt-get update && apt-get install -y --no-install-recommends curl valkey-server \
+    && rm -rf /var/lib/apt/lists && echo 'app:x:65532:65532::/tmp:/bin/sh' >>/etc/passwd
+COPY --from=shell /out/bin/ /usr/local/bin/
+COPY --from=minio /tmp/minio/bin/minio /usr/local/bin/minio
+COPY --from=build /out/operator /usr/local/bin/kubectl-sidecar
+# MinIO would otherwise look for updates on the internet.
+ENV HOME=/tmp MINIO_UPDATE=off MINIO_BROWSER=off
+USER 65532:65532
+
+FROM docker.io/mambaorg/micromamba:2.3.2 AS client-packages
+ARG CONDA_PLATFORM=linux-64
+# Installing a package could patch its program, and macOS would then reject the signature.
+RUN CONDA_OVERRIDE_OSX=14 CONDA_PKGS_DIRS=/tmp/packages micromamba create --yes --quiet --download-only --no-deps \
+      --override-channels --channel conda-forge --platform "$CONDA_PLATFORM" --prefix /tmp/unused \
+      kubernetes-client=1.34 kubernetes-helm=4.2 \
+    && mkdir /tmp/out && cp $(find /tmp/packages -path '*/bin/kubectl' -o -path '*/bin/helm') /tmp/out/
+
+# The demo copies the next two stages to the user's machine, with `--output`.
+FROM scratch AS clients
+COPY --from=client-packages /tmp/out/ /
+
+FROM scratch AS plugin
+COPY --from=build /out/operator /kubectl-sidecar
 
 FROM scratch AS sidecar
 LABEL org.opencontainers.image.title="sidecar" \

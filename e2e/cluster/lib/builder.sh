@@ -2,9 +2,9 @@
 # Builds a container image archive with the first working builder.
 
 choose_builder() {
-  if have docker && timeout 20 docker info >/dev/null 2>&1 && docker buildx version >/dev/null 2>&1; then
+  if have docker && engine_responds docker && docker buildx version >/dev/null 2>&1; then
     echo docker
-  elif have podman && timeout 20 podman info >/dev/null 2>&1; then
+  elif have podman && engine_responds podman; then
     echo podman
   elif have buildah; then
     echo buildah

@@ -6,7 +6,12 @@
 install_missing_clients() {
   local name missing=()
   for name in "$@"; do has_client "$name" || missing+=("$name"); done
-  ((${#missing[@]} == 0)) || "$HERE/tools/build" "${missing[@]}"
+  ((${#missing[@]})) || return 0
+  if [[ $(choose_demo_build) == container ]]; then
+    export_clients "${missing[@]}"
+  else
+    "$HERE/tools/build" "${missing[@]}"
+  fi
 }
 
 has_client() {
@@ -14,4 +19,4 @@ has_client() {
 }
 
 # is_at_least VERSION MINIMUM
-is_at_least() { printf '%s\n' "$2" "$1" | sort --check=quiet --version-sort; }
+is_at_least() { printf '%s\n' "${2#v}" "${1#v}" | sort -c -t . -k 1,1n -k 2,2n -k 3,3n 2>/dev/null; }

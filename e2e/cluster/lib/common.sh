@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # Paths, names and logging shared by all cluster scripts. Only results, such as a path, go to stdout. Messages
 # go to stderr.
+#
+# The demo and the kind provider also run on macOS, which has BSD tools and Bash 3.2. That version lacks `mapfile`,
+# associative arrays and `{fd}>`, and treats "${empty_array[@]}" as an unset variable.
 
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 REPO=$(cd "$HERE/../.." && pwd)
@@ -23,6 +26,26 @@ die() {
 
 have() { command -v "$1" >/dev/null 2>&1; }
 
+is_linux() { [[ $(uname -s) == Linux ]]; }
+
+host_architecture() { uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/'; }
+
+# Prints a hash of the standard input.
+hash_input() { if have sha256sum; then sha256sum; else shasum -a 256; fi | cut -c1-32; }
+
+# succeeds_within SECONDS COMMAND...: discards the output. macOS has no `timeout`.
+succeeds_within() {
+  local deadline=$((SECONDS + $1)) pid
+  shift
+  "$@" &
+  pid=$!
+  while kill -0 "$pid"; do
+    ((SECONDS < deadline)) || kill -KILL "$pid"
+    sleep 0.05
+  done
+  wait "$pid"
+} >/dev/null 2>&1
+
 # await SECONDS DESCRIPTION COMMAND...: retries COMMAND until it succeeds or times out, logging progress every
 # ten seconds.
 await() {
@@ -41,13 +64,15 @@ await() {
   done
 }
 
-# Serializes up, down and control, which all modify the same cluster.
+# Serializes up, down and control, which all modify the same cluster. The lock is file descriptor 9.
 take_lock() {
+  # macOS has no flock. It runs only the demo, whose steps do not overlap.
+  is_linux || return 0
   mkdir -p "$CACHE/cluster"
-  exec {CLUSTER_LOCK}>"$RUN_DIR.lock"
-  flock -n "$CLUSTER_LOCK" || {
+  exec 9>"$RUN_DIR.lock"
+  flock -n 9 || {
     say "waiting for another cluster script to finish"
-    flock -w 1800 "$CLUSTER_LOCK" || die "timed out after 30 minutes waiting for another cluster script"
+    flock -w 1800 9 || die "timed out after 30 minutes waiting for another cluster script"
   }
 }
 

@@ -4,15 +4,16 @@
 # Daemonless engines leave one process running per container, which must not inherit the lock.
 kind_up() {
   mkdir -p "$RUN_DIR/log"
+  # Otherwise, `down` would take a failed start for the remains of a source cluster.
+  save_provider kind
   if kind get clusters 2>/dev/null | grep -qFx "$KIND_CLUSTER"; then
     kind export kubeconfig --name "$KIND_CLUSTER" --kubeconfig "$RUN_DIR/kubeconfig" >&2
   else
     say "creating the kind cluster $KIND_CLUSTER; kind pulls its node image (about 400 MB) the first time"
     # After `kind delete cluster`, this still lists the images of the deleted one.
     rm -rf "$RUN_DIR/loaded"
-    kind create cluster --name "$KIND_CLUSTER" --kubeconfig "$RUN_DIR/kubeconfig" --wait 180s >&2 {CLUSTER_LOCK}>&-
+    kind create cluster --name "$KIND_CLUSTER" --kubeconfig "$RUN_DIR/kubeconfig" --wait 180s >&2 9>&-
   fi
-  save_provider kind
   # The cluster only has IPv4. The route is in the node's container, and is removed with it.
   add_unreachable_route "$POD_RANGE_IPV4" kind_exec
   load_images

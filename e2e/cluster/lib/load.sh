@@ -8,19 +8,19 @@ load_images() {
   mkdir -p "$loaded"
   for tar in "${tars[@]}"; do
     [[ -f $tar ]] || continue
-    sum=$(sha256sum <"$tar" | cut -c1-32)
+    sum=$(hash_input <"$tar")
     [[ ! -f $loaded/$sum ]] || continue
     say "loading $(basename "$tar")"
-    load_tar "$(realpath "$tar")" || die "failed to load $tar"
+    load_tar "$tar" || die "failed to load $tar"
     # This image took over the tag from any older build of the same archive, so mark those as not loaded.
-    { grep -lsFx "$(basename "$tar")" "$loaded"/* || true; } | xargs -r rm -f
+    { grep -lsFx "$(basename "$tar")" "$loaded"/* || true; } | xargs rm -f
     basename "$tar" >"$loaded/$sum"
   done
 }
 
 load_tar() {
   case $(choose_provider) in
-    source) on_each_node import_image "$1" ;;
+    source) on_each_node import_image "$(realpath "$1")" ;;
     kind) kind load image-archive "$1" --name "$KIND_CLUSTER" >&2 ;;
     given) die "cannot load images into an external cluster (KUBECONFIG is set)" "push them to a registry that it pulls from; 'make image' writes them to $IMAGES" ;;
   esac

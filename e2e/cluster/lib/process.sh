@@ -9,7 +9,7 @@ start() {
   shift
   is_running "$name" && return 0
   # Close the lock descriptor, or the server would hold the lock for as long as it runs.
-  setsid "${NODE_EXEC[@]}" "$BIN/$1" "${@:2}" >>"$RUN_DIR/log/$name.log" 2>&1 </dev/null {CLUSTER_LOCK}>&- &
+  setsid "${NODE_EXEC[@]}" "$BIN/$1" "${@:2}" >>"$RUN_DIR/log/$name.log" 2>&1 </dev/null 9>&- &
   local pid=$!
   echo "$pid $(start_time "$pid")" >"$RUN_DIR/$name.pid"
   # pid_of only recognizes the process after it has called exec.

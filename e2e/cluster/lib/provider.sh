@@ -4,7 +4,7 @@
 # started.
 
 # Checks that the container engine is running, not just that its client is installed.
-engine_responds() { timeout 20 "$1" info >/dev/null 2>&1; }
+engine_responds() { succeeds_within 20 "$1" info; }
 
 choose_provider() {
   if [[ -n ${KUBECONFIG:-} && $KUBECONFIG != "$RUN_DIR/kubeconfig" ]]; then
