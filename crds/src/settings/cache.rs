@@ -9,8 +9,11 @@ use crate::units::{BucketName, ByteSize, Duration, HttpUrl, PathGlob, PathPrefix
 /// Maximum number of entries in `publicPrefixes`.
 pub(crate) const MAX_PUBLIC_PREFIXES: u32 = 64;
 
-/// Maximum value of `revalidateAfter`.
+/// Maximum value of `revalidateAfter` without `immutable`.
 pub const MAX_REVALIDATE_AFTER: Duration = Duration::from_secs(3600);
+
+/// Maximum value of `revalidateAfter` with `immutable`.
+pub const MAX_IMMUTABLE_REVALIDATE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// Which responses are cached, and where.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -22,7 +25,8 @@ pub struct CacheSettings {
 
     /// Time for which a client that a backend has allowed to read an object gets hits without another request
     /// to a backend. Signatures are not verified during this time, so the listener must be on a loopback
-    /// address or a Unix socket, or all sites must have `awsSigv4`. At most 1h. Defaults to `0s`.
+    /// address or a Unix socket, or all sites must have `awsSigv4`. At most 1h, or 24h with `immutable`. If it is
+    /// unset, a group's reader that signs as its pod uses the members' time. Defaults to `0s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revalidate_after: Option<Duration>,
 

@@ -50,7 +50,7 @@ pub use balance::{
 };
 pub use cache::{
     AddressingStyle, CacheFill, CacheSettings, FillKeySettings, KmsObjectPolicy, LocalCache,
-    MAX_REVALIDATE_AFTER,
+    MAX_IMMUTABLE_REVALIDATE_AFTER, MAX_REVALIDATE_AFTER,
 };
 pub use check_types::{TCP_CHECK_TYPES, UDP_CHECK_TYPES, join_with_or};
 pub use dns::{DnsBackend, DnsGrouping, DnsRecordType};

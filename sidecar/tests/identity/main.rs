@@ -4,6 +4,7 @@
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 mod cache_group;
+mod cache_roles;
 mod directory;
 mod issuing;
 mod mesh;

@@ -1,7 +1,7 @@
 //! Validation of an HTTP listener's cache.
 
 use crds::{
-    config::{Cache, HttpListener, MAX_REVALIDATE_AFTER},
+    config::{Cache, HttpListener, MAX_IMMUTABLE_REVALIDATE_AFTER, MAX_REVALIDATE_AFTER},
     units::ListenAddress,
 };
 
@@ -13,6 +13,13 @@ pub(super) fn check_cache(listener: &HttpListener, scope: &mut FieldScope<'_>) {
     let Some(cache) = &listener.cache else { return };
     check_bucket(cache, scope);
     check_group(cache, &mut scope.field("group"));
+    let signs_as_pod = listener.sites.iter().flat_map(|site| &site.aws_sigv4).any(|signing| signing.as_pod);
+    if cache.group.is_some() && signs_as_pod && !has_one_endpoint(listener) {
+        scope.field("group").report(
+            "with asPod, members relay a signature that is valid for only one endpoint",
+            "use one site, with either one entry in backends or a host",
+        );
+    }
     match cache.settings.disk_tier() {
         Some(disk) if disk.capacity.bytes() < MIN_DISK_CAPACITY_BYTES => {
             let message = format!("{} is too small", disk.capacity);
@@ -32,8 +39,13 @@ pub(super) fn check_cache(listener: &HttpListener, scope: &mut FieldScope<'_>) {
     }
     let Some(interval) = cache.settings.revalidation_interval() else { return };
     let scope = &mut scope.field("revalidateAfter");
-    if interval > MAX_REVALIDATE_AFTER.as_std() {
-        scope.report("the duration is too long", "use at most 1h");
+    let max_interval = if cache.settings.immutable.is_empty() {
+        MAX_REVALIDATE_AFTER
+    } else {
+        MAX_IMMUTABLE_REVALIDATE_AFTER
+    };
+    if interval > max_interval.as_std() {
+        scope.report("the duration is too long", "use at most 1h, or 24h with immutable");
     }
     if !is_single_trust_domain(listener) {
         scope.report(
@@ -75,6 +87,10 @@ fn check_group(cache: &Cache, scope: &mut FieldScope<'_>) {
             .report("members cannot connect to a Unix socket", "use an IP address, or remove it");
     }
     common::check_sources("members", &group.members, None, scope);
+}
+
+fn has_one_endpoint(listener: &HttpListener) -> bool {
+    matches!(&listener.sites[..], [site] if site.backends.len() <= 1 || site.settings.host.is_some())
 }
 
 /// Checks that the fields of the bucket tier are either complete or absent.
@@ -139,9 +155,19 @@ mod tests {
                 &["cache.group.readers"],
             ),
             (json!({"revalidateAfter": "61m"}), &["cache.revalidateAfter"]),
+            (json!({"revalidateAfter": "24h", "immutable": ["*.parquet"]}), &[]),
+            (json!({"revalidateAfter": "25h", "immutable": ["*.parquet"]}), &["cache.revalidateAfter"]),
         ] {
             assert_eq!(invalid_fields("127.0.0.1", &json!([]), &cache), expected, "{cache}");
         }
+    }
+
+    #[test]
+    fn group_that_signs_as_pod_needs_one_site() {
+        let site = json!({"name": "a", "backends": [], "awsSigv4": {"region": "us-east-1", "asPod": true}});
+        let cache = json!({"group": {"members": []}});
+        assert!(invalid_fields("127.0.0.1", &json!([site]), &cache).is_empty());
+        assert_eq!(invalid_fields("127.0.0.1", &json!([site, site]), &cache), ["cache.group"]);
     }
 
     #[test]

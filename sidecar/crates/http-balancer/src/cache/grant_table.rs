@@ -7,8 +7,9 @@ use parking_lot::Mutex;
 const SHARDS: usize = 1024;
 const MAX_GRANTS_PER_SHARD: usize = 1280;
 const GROWTH_STEP: usize = 32;
-/// Enough for the longest `revalidateAfter`, in milliseconds.
-const LIFETIME_BITS: u32 = 22;
+/// Enough for the longest `revalidateAfter`, in milliseconds. That leaves four years for the table's age, after which
+/// all grants appear to have expired.
+const LIFETIME_BITS: u32 = 27;
 const MAX_LIFETIME_MS: u64 = (1 << LIFETIME_BITS) - 1;
 
 pub(super) struct GrantTable {
@@ -100,13 +101,13 @@ impl PackedGrant {
 
 #[cfg(test)]
 mod tests {
-    use crds::config::MAX_REVALIDATE_AFTER;
+    use crds::config::MAX_IMMUTABLE_REVALIDATE_AFTER;
 
     use super::*;
 
     fn grant(table: &GrantTable, age_secs: u64) -> Grant {
         let requested_at = table.created_at + Duration::from_secs(age_secs);
-        Grant { fingerprint: 1, epoch: 2, requested_at, lifetime: MAX_REVALIDATE_AFTER.as_std() }
+        Grant { fingerprint: 1, epoch: 2, requested_at, lifetime: MAX_IMMUTABLE_REVALIDATE_AFTER.as_std() }
     }
 
     fn memory_bytes(table: &GrantTable) -> usize {
@@ -132,7 +133,7 @@ mod tests {
         let ids = |start: u64, count: u64| (start..start + count).map(|number| number * SHARDS as u64);
         ids(0, 3000).for_each(|id| table.insert(id, grant(&table, 0)));
         assert_eq!(memory_bytes(&table), (30 << 20) / SHARDS);
-        ids(3000, 1280).for_each(|id| table.insert(id, grant(&table, 3600)));
+        ids(3000, 1280).for_each(|id| table.insert(id, grant(&table, 86_400)));
         assert!(ids(3000, 1280).all(|id| table.get(id).is_some()));
     }
 }

@@ -2,7 +2,8 @@
 //! and lets the cache repeat that decision for a while.
 //!
 //! The sidecar cannot verify signatures, so a caller is identified by all request headers that stay the same
-//! between its processes and requests, including the access key ID and the session token.
+//! between its processes and requests, including the access key ID and the session token. Where a sidecar
+//! replaces the signature, its [`Principal`] takes the place of those two.
 //!
 //! A grant holds only a fingerprint of the response. The headers come from the cached version where possible.
 
@@ -25,7 +26,8 @@ use super::{
     key,
     record::ObjectRecord,
     revocations::Revocations,
-    stripes::{PAUSE_HEADER, PROGRESS_HEADER, READ_HEADER, STRIPE_HEADER, VOUCHER_HEADER},
+    signing::{Principal, SIGNATURE_HEADERS},
+    stripes::MEMBER_HEADERS,
     vary::BackendsSalt,
 };
 
@@ -34,7 +36,7 @@ const HEADERS_OVERHEAD_BYTES: u64 = 96;
 const MAX_RECENT_OBJECTS: usize = 16 * 1024;
 
 /// Request headers that differ between the requests of one caller and do not identify it.
-const VOLATILE_HEADERS: [&str; 32] = [
+const VOLATILE_HEADERS: [&str; 27] = [
     "amz-sdk-invocation-id",
     "amz-sdk-request",
     "amz-sdk-retry",
@@ -49,11 +51,6 @@ const VOLATILE_HEADERS: [&str; 32] = [
     "pragma",
     "range",
     "referer",
-    PAUSE_HEADER,
-    PROGRESS_HEADER,
-    READ_HEADER,
-    STRIPE_HEADER,
-    VOUCHER_HEADER,
     "traceparent",
     "tracestate",
     "uber-trace-id",
@@ -125,6 +122,7 @@ impl Grants {
         request: &RequestHead,
         added_lines: &[u8],
         peer: Option<&CertificateNames>,
+        principal: Option<Principal>,
         salt: BackendsSalt,
     ) -> Option<GrantTicket> {
         let is_head = request.method == Method::Head;
@@ -133,14 +131,15 @@ impl Grants {
         }
         let mut hasher = self.hasher.build_hasher();
         let peer = peer.map(|peer| (&peer.subject, &peer.uris, &peer.dns_names));
-        (salt.0, peer, request.host(), request.path()).hash(&mut hasher);
-        let added = added_lines
-            .split(|byte| *byte == b'\n')
-            .filter_map(|line| line.iter().position(|byte| *byte == b':').map(|colon| line.split_at(colon)));
-        for (name, value) in request.fields.end_to_end().chain(added) {
+        (salt.0, peer, principal, request.host(), request.path()).hash(&mut hasher);
+        let added = added_lines.split(|byte| *byte == b'\n').filter_map(|line| {
+            memchr::memchr(b':', line).map(|colon| (&line[..colon], line[colon + 1..].trim_ascii()))
+        });
+        let is_replaced = |name: &[u8]| principal.is_some() && is_one_of(name, &SIGNATURE_HEADERS);
+        for (name, value) in request.fields.end_to_end().filter(|(name, _)| !is_replaced(name)).chain(added) {
             if name.eq_ignore_ascii_case(b"authorization") {
                 (name, without_signature(value)).hash(&mut hasher);
-            } else if !is_one_of(name, &VOLATILE_HEADERS) {
+            } else if !is_one_of(name, &VOLATILE_HEADERS) && !is_one_of(name, &MEMBER_HEADERS) {
                 (name, value).hash(&mut hasher);
             }
         }

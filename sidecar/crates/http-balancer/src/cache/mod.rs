@@ -28,6 +28,7 @@ mod reason;
 mod record;
 mod request;
 mod revocations;
+mod signing;
 mod storage;
 mod stripes;
 mod trust;
@@ -42,7 +43,7 @@ use std::{
 };
 
 use crds::{
-    config::{self, HttpListener},
+    config::{self, HttpListener, MAX_IMMUTABLE_REVALIDATE_AFTER},
     diagnosis::{Code, Severity, SidecarProblem},
 };
 use parking_lot::Mutex;
@@ -62,9 +63,9 @@ use self::{
     parts::KnownParts,
     public::PublicPrefixes,
     range_readers::RangeReaders,
+    signing::SignedSites,
     storage::{ProblemSource, Storage},
     trust::RevalidationTrust,
-    write_scope::WriteScope,
 };
 pub(super) use self::{forward::forward, reason::MissReason, request::CacheRequest};
 use sidecar_http_types::message::{Method, RequestHead};
@@ -82,6 +83,7 @@ pub(super) struct HttpCacheLayer {
     settings: config::Cache,
     public_prefixes: PublicPrefixes,
     immutable_paths: ImmutablePaths,
+    signed_sites: Option<SignedSites>,
     storage: Arc<Storage>,
     /// When objects were last written through this listener. This and the next two fields outlive a reload,
     /// because requests in flight do.
@@ -112,9 +114,11 @@ impl HttpCacheLayer {
         caches: &CacheRegistry,
         previous: Option<&Arc<Self>>,
     ) -> io::Result<Arc<Self>> {
+        let signed_sites = SignedSites::new(listener);
         if let Some(previous) = previous {
-            previous.grants.revocations.record(&WriteScope::Everything);
+            previous.grants.revocations.record_reload();
             if previous.settings == *settings
+                && previous.signed_sites == signed_sites
                 && previous.storage.origin.backends_digest == storage::hash_backends(listener)
             {
                 return Ok(Arc::clone(previous));
@@ -125,6 +129,7 @@ impl HttpCacheLayer {
             settings: settings.clone(),
             public_prefixes: PublicPrefixes::new(&settings.settings.public_prefixes),
             immutable_paths: ImmutablePaths::new(&settings.settings.immutable),
+            signed_sites,
             storage: Arc::new(Storage::open(listener, settings, caches, previous_storage)?),
             recent_writes: previous.map_or_else(
                 || Arc::new(Map::new(MAX_RECENT_WRITES)),
@@ -190,7 +195,22 @@ impl HttpCacheLayer {
     }
 
     fn grant_lifetime(&self) -> Option<Duration> {
-        self.settings.settings.revalidation_interval()
+        match self.leaves_grants_to_members() {
+            true => Some(MAX_IMMUTABLE_REVALIDATE_AFTER.as_std()),
+            false => self.settings.settings.revalidation_interval(),
+        }
+    }
+
+    /// Returns `true` for a reader to which the members' `revalidateAfter` and `immutable` apply.
+    fn leaves_grants_to_members(&self) -> bool {
+        self.signs_as_pod()
+            && self.settings.settings.revalidate_after.is_none()
+            && self.immutable_paths.is_empty()
+            && self.settings.is_group_reader()
+    }
+
+    fn signs_as_pod(&self) -> bool {
+        self.signed_sites.as_ref().is_some_and(|sites| sites.as_pod)
     }
 
     fn record_result(&self, context: &RequestContext, result: CacheResult) {

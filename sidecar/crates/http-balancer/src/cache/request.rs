@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use sidecar_http_types::message::{Framing, Method, RequestHead};
 use sidecar_s3_cache::CacheKey;
 
-use super::{control::CacheControl, form, key, stripes::StripedRead};
+use super::{control::CacheControl, form, key, signing::Principal, stripes::StripedRead};
 
 /// Conditional headers that make a request go to the origin. `If-Match` is not listed, because the cache can
 /// check it against the cached version, and Hadoop sends it with every request.
@@ -28,6 +28,10 @@ pub(crate) struct CacheRequest {
     pub(super) striped_read: Option<StripedRead>,
     /// Whether the read comes from a sidecar that understands a paused response.
     pub(super) can_pause: bool,
+    /// Set if another sidecar has signed the read as its pod. The claim holds only within that pod's ServiceAccount.
+    pub(super) claimed_principal: Option<Principal>,
+    /// Whether the read comes from a sidecar with this one's ServiceAccount.
+    pub(super) is_from_own_account: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +107,16 @@ impl CacheRequest {
     }
 
     fn new(key: CacheKey, action: CacheAction, is_public: bool) -> Self {
-        Self { key, action, is_public, grant_lifetime: None, striped_read: None, can_pause: false }
+        Self {
+            key,
+            action,
+            is_public,
+            grant_lifetime: None,
+            striped_read: None,
+            can_pause: false,
+            claimed_principal: None,
+            is_from_own_account: false,
+        }
     }
 
     /// Returns `true` if the request modifies objects. The cache must see such requests from every client.

@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
+    time::Instant,
 };
 
 use parking_lot::RwLock;
@@ -20,15 +21,23 @@ const MAX_PATHS: usize = 24 * 1024;
 
 #[derive(Default)]
 pub(super) struct Revocations {
-    /// Incremented by each revocation, while `latest` is locked.
+    /// Incremented by each reload, and by each write while `latest` is locked.
     epoch: AtomicU64,
-    latest: RwLock<LatestEpochs>,
+    latest: RwLock<LatestWrites>,
+    reload_epoch: AtomicU64,
 }
 
 #[derive(Default)]
-struct LatestEpochs {
-    everything: u64,
-    paths: HashMap<PathId, u64>,
+struct LatestWrites {
+    any: Option<Write>,
+    everything: Option<Write>,
+    paths: HashMap<PathId, Write>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Write {
+    epoch: u64,
+    pub(super) at: Instant,
 }
 
 /// Revokes a write's grants when it ends, in whatever way. It is attached to the response body, because
@@ -45,23 +54,40 @@ impl Revocations {
 
     pub(super) fn record(&self, scope: &WriteScope) {
         let mut latest = self.latest.write();
-        let epoch = self.epoch.fetch_add(1, SeqCst) + 1;
+        let write = Write { epoch: self.epoch.fetch_add(1, SeqCst) + 1, at: Instant::now() };
+        latest.any = Some(write);
         match scope {
             WriteScope::Paths(paths) if latest.paths.len() + paths.len() <= MAX_PATHS => {
-                latest.paths.extend(paths.iter().map(|path| (*path, epoch)));
+                latest.paths.extend(paths.iter().map(|path| (*path, write)));
             }
-            _ => *latest = LatestEpochs { everything: epoch, paths: HashMap::new() },
+            _ => {
+                latest.everything = Some(write);
+                latest.paths = HashMap::new();
+            }
         }
     }
 
-    /// Returns `true` if a write after `epoch` may have changed the response to a read.
+    /// Revokes this sidecar's own grants. Unlike a write, a reload leaves those of other members usable.
+    pub(super) fn record_reload(&self) {
+        self.reload_epoch.store(self.epoch.fetch_add(1, SeqCst) + 1, SeqCst);
+    }
+
+    /// Returns `true` if a write or reload after `epoch` may have changed the response to a read.
     pub(super) fn is_revoked_since(&self, epoch: u64, request: &RequestHead) -> bool {
         if self.epoch() == epoch {
             return false;
         }
-        let Some(paths) = write_scope::read_dependencies(request) else { return true };
+        self.reload_epoch.load(SeqCst) > epoch
+            || self.last_write(request).is_some_and(|write| write.epoch > epoch)
+    }
+
+    /// Returns the last write that may have changed the response to a read.
+    pub(super) fn last_write(&self, request: &RequestHead) -> Option<Write> {
+        let any = self.latest.read().any?;
+        let Some(paths) = write_scope::read_dependencies(request) else { return Some(any) };
         let latest = self.latest.read();
-        latest.everything > epoch || paths.iter().any(|path| latest.paths.get(path) > Some(&epoch))
+        let writes = paths.iter().filter_map(|path| latest.paths.get(path).copied());
+        writes.chain(latest.everything).max_by_key(|write| write.epoch)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The stripes in which a group stores an object, and the headers with which one response is spread over members.
+//! The stripes in which a group stores an object, and the headers with which a read is passed to members.
 //! Performs no I/O. All offsets are within the object.
 //!
 //! A GET with [`READ_HEADER`] is part of a [`StripedRead`]. If the response has [`STRIPE_HEADER`], the member sends the
@@ -10,6 +10,11 @@ use std::{net::SocketAddr, ops::Range, str::FromStr};
 use ring::rand::{self, SystemRandom};
 use sidecar_http_types::message::{HeaderFields, RequestHead, ResponseHead};
 
+pub(super) const GROUP_HEADER: &str = "sidecar-cache-group";
+/// The sender's own `revalidateAfter` for a read, in milliseconds. Without it, a member revalidates the read.
+pub(super) const MAX_AGE_HEADER: &str = "sidecar-cache-max-age";
+/// The role or key with which the sender has signed a read as its pod, in hexadecimal.
+pub(super) const PRINCIPAL_HEADER: &str = "sidecar-cache-principal";
 pub(super) const READ_HEADER: &str = "sidecar-cache-read";
 /// The end of the stripe that a member is asked for, or that it sends.
 pub(super) const STRIPE_HEADER: &str = "sidecar-cache-stripe";
@@ -19,6 +24,17 @@ pub(super) const PAUSE_HEADER: &str = "sidecar-cache-pause";
 pub(super) const PROGRESS_HEADER: &str = "sidecar-cache-progress";
 /// The address of a member that has served an earlier stripe, and so can vouch for the read.
 pub(super) const VOUCHER_HEADER: &str = "sidecar-cache-voucher";
+/// The request headers that are meant for a member, and never for the origin.
+pub(crate) const MEMBER_HEADERS: [&str; 8] = [
+    GROUP_HEADER,
+    MAX_AGE_HEADER,
+    PAUSE_HEADER,
+    PRINCIPAL_HEADER,
+    PROGRESS_HEADER,
+    READ_HEADER,
+    STRIPE_HEADER,
+    VOUCHER_HEADER,
+];
 
 /// Ranges that start in the same stripe of an object have the same owner. This is Spark's default split.
 pub(super) const STRIPE_BYTES: u64 = 128 << 20;

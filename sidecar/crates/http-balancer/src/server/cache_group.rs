@@ -127,9 +127,14 @@ async fn serve_read(
     let started_at = Instant::now();
     let inflight = InflightRequest::start(worker, started_at);
     let upload = &mut RequestUpload::new(request, &client.stream, 0);
+    let signature = group.relayed_signature(request);
     let read = UpstreamRequest {
         request,
-        edits: RequestEdits { omitted_headers: &MEMBER_HEADERS, ..RequestEdits::default() },
+        edits: RequestEdits {
+            omitted_headers: &MEMBER_HEADERS,
+            signature_lines: signature.as_deref(),
+            ..RequestEdits::default()
+        },
         resume: None,
         site: None,
         at_most_once: false,

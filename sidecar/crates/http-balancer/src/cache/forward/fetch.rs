@@ -51,6 +51,16 @@ impl CacheForwarder<'_> {
 
     /// Forwards a request that cannot be made conditional.
     async fn fetch_unchanged(&mut self, may_store: bool) -> Result<UpstreamExchange, ForwardError> {
+        let is_head = self.request().method == Method::Head;
+        // A member may have a grant from another pod of this role.
+        if is_head
+            && self.principal.is_some()
+            && self.grant_lifetime.is_some()
+            && let Some(group) = self.group.clone()
+            && let Some(exchange) = Box::pin(self.fetch_from_group(&group, RequestedRange::Full)).await?
+        {
+            return Ok(exchange);
+        }
         if !may_store || self.is_public {
             // Start the lookup now, so that the next request or an outage does not have to wait for it.
             self.select_record();
@@ -60,7 +70,6 @@ impl CacheForwarder<'_> {
         if may_store {
             return Ok(self.forward_and_store(exchange, MissReason::UncacheableRequest));
         }
-        let is_head = self.request().method == Method::Head;
         self.record_miss(if is_head { MissReason::UncacheableRequest } else { MissReason::SmallRange }, None);
         self.select_key_for_response();
         self.storage.evict_if_outdated(self.key, self.response);
@@ -405,7 +414,8 @@ impl CacheForwarder<'_> {
 
     /// Lets the caller read the cached version that `response` confirms, if `revalidateAfter` is set.
     fn grant(&self, response: &ResponseHead) {
-        let (Some(ticket), Some(lifetime)) = (&self.ticket, self.grant_lifetime) else { return };
+        // A sender's shorter time limits only its own use of the grant.
+        let (Some(ticket), Some(lifetime)) = (&self.ticket, self.cache.grant_lifetime()) else { return };
         let record = self.confirmed_record(response);
         self.cache.grants.record(ticket, response, record.as_deref(), lifetime);
     }

@@ -5,7 +5,7 @@
 
 use std::{ops::Range, rc::Rc, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use sidecar_http_types::message::{Framing, HeaderFields, ResponseHead};
+use sidecar_http_types::message::{Framing, HeaderFields, Method, ResponseHead};
 
 use super::{
     CacheForwarder,
@@ -15,12 +15,13 @@ use super::{
 };
 use crate::{
     cache::{
-        group::{EtagDigest, GroupClient, Lookup, MAX_AGE_HEADER, MEMBER_HEADERS},
+        group::{EtagDigest, GroupClient, Lookup},
         key,
         request::{CacheAction, RequestedRange},
         storage::ReadMode,
         stripes::{
-            PAUSE_HEADER, STRIPE_HEADER, StripedRead, parse_offset, pause_header_line, read_header_line,
+            MAX_AGE_HEADER, MEMBER_HEADERS, PAUSE_HEADER, PRINCIPAL_HEADER, STRIPE_HEADER, StripedRead,
+            parse_offset, pause_header_line, read_header_line,
         },
         version::VersionMetadata,
     },
@@ -37,6 +38,7 @@ impl CacheForwarder<'_> {
         // Public responses are served without revalidation, and another member would not see this pod's writes.
         self.group.take_if(|client| {
             self.is_public
+                || self.cache.signs_as_pod() && self.principal.is_none()
                 || self.client.deadlines.timeouts.fail_on_first_byte_timeout
                 || MEMBER_HEADERS.iter().any(|name| request.fields.get(name).is_some())
                 || client.group.unshared_keys.get(&self.primary_key).is_some()
@@ -60,21 +62,52 @@ impl CacheForwarder<'_> {
 
     fn group_read(&self, client: &Rc<GroupClient>) -> GroupRead {
         // The member has not seen this pod's writes.
-        let written_at = self.cache.recent_writes.get(&self.primary_key);
+        let written_at = self.cache.grants.revocations.last_write(self.request()).map(|write| write.at);
         let max_age = self.grant_lifetime.map(|age| written_at.map_or(age, |at| age.min(at.elapsed())));
         let max_age = max_age.map(|age| format!("{MAX_AGE_HEADER}: {}\r\n", age.as_millis()));
         let read = self.striped_read.map(|read| read_header_line(read.id));
-        let lines = [Some(client.group.id.header_line()), max_age, read];
+        let principal = self.principal.filter(|_| self.cache.signs_as_pod());
+        let claim = principal.map(|principal| format!("{PRINCIPAL_HEADER}: {}\r\n", hex::encode(principal)));
+        let lines = [Some(client.group.id.header_line()), max_age, read, claim];
         GroupRead {
             client: Rc::clone(client),
             key: self.primary_key,
             id: self.striped_read.map(|read| read.id),
+            signed_for: principal.map(|_| Rc::clone(self.upstream)),
             header_lines: lines.into_iter().flatten().collect(),
         }
     }
 
     /// Returns `None` if this sidecar must do the read itself.
     pub(super) async fn fetch_from_group(
+        &mut self,
+        client: &Rc<GroupClient>,
+        range: RequestedRange,
+    ) -> Result<Option<UpstreamExchange>, ForwardError> {
+        match self.fetch_from_member(client, range).await? {
+            None if self.learn_bucket_region().is_some() => self.fetch_from_member(client, range).await,
+            exchange => Ok(exchange),
+        }
+    }
+
+    /// Records the region to which the origin has redirected a member. Otherwise, each pod's first reads from that
+    /// bucket would bypass the group. Returns `None` after any other response.
+    fn learn_bucket_region(&self) -> Option<()> {
+        self.response
+            .fields
+            .get("x-amz-bucket-region")
+            .filter(|_| matches!(self.response.status, 301 | 307 | 400))?;
+        let backends = self.upstream.backends();
+        let backend = backends.picker.backends.first()?;
+        let signers = self.upstream_request.signers?;
+        let signer = signers.for_site(&backend.site)?;
+        let destination =
+            signers.destination(signer, backend, self.request(), &self.upstream_request.edits).ok()?;
+        signer.regions.as_ref()?.learn(&destination, self.response);
+        Some(())
+    }
+
+    async fn fetch_from_member(
         &mut self,
         client: &Rc<GroupClient>,
         range: RequestedRange,
@@ -101,7 +134,7 @@ impl CacheForwarder<'_> {
         let Some(exchange) = self.plan_member_body(exchange) else { return Ok(None) };
         let is_storable = self.response.fields.strong_etag().is_some()
             && matches!(self.response.framing, Framing::Length(_));
-        if self.response.status == 200 && !is_storable {
+        if self.response.status == 200 && self.request().method == Method::Get && !is_storable {
             client.group.unshared_keys.insert(self.primary_key, ());
         }
         self.first_member = Some(address);

@@ -29,6 +29,7 @@ use sidecar_s3_cache::CacheKey;
 
 use super::{
     CacheRequest, HttpCacheLayer,
+    compose::STATUS_HIT,
     control::CacheControl,
     grants::GrantTicket,
     group::GroupClient,
@@ -37,6 +38,7 @@ use super::{
     reason::MissReason,
     record::ObjectRecord,
     request::CacheAction,
+    signing::Principal,
     storage::Storage,
     stripes::StripedRead,
     vary::BackendsSalt,
@@ -82,6 +84,8 @@ pub(crate) async fn forward(
             CacheAction::ReadPart(number) => Some(number),
             _ => None,
         },
+        principal: request.claimed_principal,
+        is_from_own_account: request.is_from_own_account,
         ticket: None,
         has_origin_responded: false,
         started_at: Instant::now(),
@@ -91,6 +95,7 @@ pub(crate) async fn forward(
         forwarder.record_uncounted(MissReason::UncacheableRequest);
         return Box::pin(forwarder.handle_write(request.action)).await;
     }
+    forwarder.resolve_principal().await;
     forwarder.join_group(request.action);
     forwarder.load_records().await;
     let mut exchange = match forwarder.serve_without_origin().await {
@@ -145,6 +150,9 @@ struct CacheForwarder<'a> {
     salt: BackendsSalt,
     grant_lifetime: Option<Duration>,
     part_number: Option<u16>,
+    /// Set if a sidecar replaces the client's signature.
+    principal: Option<Principal>,
+    is_from_own_account: bool,
     /// Set if the request can use and receive a grant.
     ticket: Option<GrantTicket>,
     has_origin_responded: bool,
@@ -175,6 +183,19 @@ impl<'a> CacheForwarder<'a> {
 
     fn wants_only_cached(&self) -> bool {
         CacheControl::from_headers(&self.request().fields).only_if_cached
+    }
+
+    /// Finds out as whom this sidecar signs the read, if a grant or a member needs that.
+    async fn resolve_principal(&mut self) {
+        if let (Some(sites), Some(signers)) = (&self.cache.signed_sites, self.upstream_request.signers)
+            && self.principal.is_none()
+            && !self.is_public
+            && (self.grant_lifetime.is_some() || sites.as_pod && self.group.is_some())
+            && !self.request().signature().is_presigned_url()
+        {
+            self.principal =
+                self.client.deadlines.with_total_timeout(Box::pin(sites.principal(signers))).await.flatten();
+        }
     }
 
     /// Brings the records that the request may select into memory.
@@ -237,7 +258,10 @@ impl<'a> CacheForwarder<'a> {
         let request = self.request();
         let reader = ReaderId::new(self.key, self.client.context.original_client.get().address, request);
         let written_at = self.cache.recent_writes.get(&self.primary_key);
-        self.cache.range_readers.admit(reader, request, self.response, self.has_origin_responded, written_at)
+        let is_confirmed = self.has_origin_responded
+            || self.first_member.is_some()
+                && self.response.fields.get_all("cache-status").all(|status| status != STATUS_HIT.as_bytes());
+        self.cache.range_readers.admit(reader, request, self.response, is_confirmed, written_at)
     }
 
     async fn send_to_origin(&mut self) -> Result<UpstreamExchange, ForwardError> {

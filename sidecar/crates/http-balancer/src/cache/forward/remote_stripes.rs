@@ -12,16 +12,16 @@ use sidecar_s3_cache::CacheKey;
 
 use crate::{
     cache::{
-        group::{EtagDigest, GROUP_HEADER, GroupClient, Lookup, Member, MemberResponse},
+        group::{EtagDigest, GroupClient, Lookup, Member, MemberResponse},
         request::RequestedRange,
         stripes::{
-            PAUSE_HEADER, PROGRESS_HEADER, ReadId, STRIPE_HEADER, parse_offset, pause_header_line,
-            voucher_header_line,
+            GROUP_HEADER, PAUSE_HEADER, PROGRESS_HEADER, ReadId, STRIPE_HEADER, parse_offset,
+            pause_header_line, voucher_header_line,
         },
     },
     stream::BufferedStream,
     upstream::{
-        Attempt, AttemptError, ForwardError, SlowResponseAction, UpstreamExchange,
+        Attempt, AttemptError, ForwardError, SlowResponseAction, Upstream, UpstreamExchange, UpstreamRequest,
         read::{Handover, NextStripes, OpenResponse, ResumePlan, Transfer, has_amz_encoding},
     },
 };
@@ -29,12 +29,17 @@ use crate::{
 /// If this many open stripes all follow other readers' downloads, those readers are relied on for the rest.
 const MAX_STRIPES_AHEAD: usize = 2;
 const MAX_CONCURRENT_LOOKUPS: usize = 8;
+/// After these answers to its own signature, a sidecar repeats the read, because it may have to learn the bucket's
+/// region or the origin's time.
+const REJECTED_SIGNATURE_STATUSES: [u16; 4] = [301, 307, 400, 403];
 
 /// One client's read, for the members that take part in it.
 pub(super) struct GroupRead {
     pub(super) client: Rc<GroupClient>,
     pub(super) key: CacheKey,
     pub(super) id: Option<ReadId>,
+    /// The origin, if this sidecar signs the requests that members send there.
+    pub(super) signed_for: Option<Rc<Upstream>>,
     pub(super) header_lines: String,
 }
 
@@ -64,9 +69,14 @@ impl GroupRead {
         lines: &str,
         forward_interim: bool,
     ) -> Result<Option<UpstreamExchange>, ForwardError> {
+        let signature = self.sign(&request).await;
+        if self.signed_for.is_some() && signature.is_none() {
+            return Ok(None);
+        }
+        let signature_lines = signature.as_deref();
         let own_lines = [&self.header_lines, lines].concat();
         let extra_lines = &[request.edits.extra_lines, own_lines.as_bytes()].concat();
-        stream.write_request(request.request, RequestEdits { extra_lines, ..request.edits });
+        stream.write_request(request.request, RequestEdits { extra_lines, signature_lines, ..request.edits });
         let attempt = Attempt {
             client,
             upload,
@@ -81,6 +91,9 @@ impl GroupRead {
             () = self.client.wait_until_hung(&member) => return Ok(None),
         };
         match result {
+            Ok(()) if signature.is_some() && REJECTED_SIGNATURE_STATUSES.contains(&response.status) => {
+                Ok(None)
+            }
             // An older member may have stored an encoded range as the whole object.
             Ok(()) if response.fields.get(GROUP_HEADER).is_none() && !has_amz_encoding(response) => Ok(Some(
                 UpstreamExchange::from_remote_cache(stream, MemberResponse::new(&self.client, member)),
@@ -88,6 +101,12 @@ impl GroupRead {
             Err(AttemptError::ClientDisconnected) => Err(ForwardError::ClientDisconnected),
             _ => Ok(None),
         }
+    }
+
+    /// Signs for the first backend. Validation ensures that they all have the same host.
+    async fn sign(&self, request: &UpstreamRequest<'_>) -> Option<Vec<u8>> {
+        let backend = Arc::clone(self.signed_for.as_ref()?.backends().picker.backends.first()?);
+        request.signers?.signature_lines(&backend, request.request, &request.edits).await
     }
 }
 

@@ -63,7 +63,7 @@ impl CacheForwarder<'_> {
         {
             return Some(exchange);
         }
-        self.serve_granted(self.grant_lifetime?).await
+        self.serve_granted(self.grant_lifetime.filter(|_| !self.cache.leaves_grants_to_members())?).await
     }
 
     /// Serves a fresh object under a public prefix.
@@ -127,8 +127,11 @@ impl CacheForwarder<'_> {
     async fn serve_granted(&mut self, max_age: Duration) -> Option<UpstreamExchange> {
         let request = self.request();
         let grants = &self.cache.grants;
-        let peer = self.client.context.peer.identity.as_ref();
-        self.ticket = grants.ticket(request, self.upstream_request.edits.extra_lines, peer, self.salt);
+        // A member's own clients share their grants with those of the other members that sign as the same role.
+        let is_like_local = self.is_from_own_account && self.principal.is_some();
+        let peer = self.client.context.peer.identity.as_ref().filter(|_| !is_like_local);
+        self.ticket =
+            grants.ticket(request, self.upstream_request.edits.extra_lines, peer, self.principal, self.salt);
         let ticket = self.ticket?;
         let grant = grants.find(&ticket, request, max_age)?;
         if request.method == Method::Head {
@@ -137,8 +140,19 @@ impl CacheForwarder<'_> {
         let headers = grants.own_headers(&ticket).unwrap_or_default();
         let record =
             self.select_record().filter(|record| grants.covers(&grant, &ticket, &headers, Some(record)))?;
-        let pending = self.start_read(&record, ReadMode::Confirmed)?;
+        let pending = self
+            .start_read(&record, ReadMode::Confirmed)
+            .or_else(|| self.start_granted_prefix_read(&record))?;
         self.serve(pending, ServeReason::Granted { age: grant.age, headers: &headers.fields }).await
+    }
+
+    /// Starts an open range without the origin. The object must be immutable, because a stale start could not be
+    /// continued. A fill key needs a revalidation, which costs less than downloading the start again.
+    fn start_granted_prefix_read(&self, record: &Arc<ObjectRecord>) -> Option<PendingRead> {
+        if self.cache.immutable_paths.is_empty() || self.fill_plan(record)?.uses_fill_key() {
+            return None;
+        }
+        self.start_prefix_read(record)
     }
 
     fn serve_granted_head(&mut self, grant: &ValidGrant, ticket: &GrantTicket) -> Option<UpstreamExchange> {

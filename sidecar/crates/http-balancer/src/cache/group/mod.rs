@@ -1,6 +1,9 @@
 //! Pools the disks of several sidecars. A read goes to one member, which handles it like that of its own client, so
 //! the origin still authorizes it. There is no shared index and no invalidation: members that disagree about where
 //! bytes belong only cause a second download. A sidecar without a disk is a reader, which only asks the members.
+//!
+//! With `asPod`, the client's sidecar signs the read for the origin, but sends it with the client's host and path. The
+//! member derives the origin's address from those, so a signature for another object cannot fill this one's entry.
 
 mod authorized_reads;
 mod client;
@@ -19,27 +22,26 @@ use crds::diagnosis::SidecarProblem;
 use quick_cache::sync::Cache as Map;
 use sidecar_base::problem::Problem;
 use sidecar_core::discovery::BackendSetReceiver;
-use sidecar_http_types::message::RequestHead;
+use sidecar_http_types::message::{Method, RequestHead};
 use sidecar_net::{limits::LogThrottle, tls::TlsStore};
 use sidecar_s3_cache::CacheKey;
 
 pub(super) use self::{
-    authorized_reads::AuthorizedReads,
-    client::MemberResponse,
-    members::Member,
-    protocol::{EtagDigest, GROUP_HEADER, MAX_AGE_HEADER},
+    authorized_reads::AuthorizedReads, client::MemberResponse, members::Member, protocol::EtagDigest,
     reserved_stripes::ReservedStripes,
 };
 pub(crate) use self::{
     client::GroupClient,
-    protocol::{Lookup, MEMBER_HEADERS, MemberError, Reply},
+    protocol::{Lookup, MemberError, Reply},
 };
 use self::{members::MemberList, protocol::GroupId, tls::GroupTls};
+pub(crate) use super::stripes::MEMBER_HEADERS;
 use super::{
     CacheRequest, HttpCacheLayer, degraded,
     request::{CacheAction, RequestedRange},
+    signing::SIGNATURE_HEADERS,
     storage::ReadMode,
-    stripes::{self, PAUSE_HEADER, ReadId, StripedRead, parse_header},
+    stripes::{self, MAX_AGE_HEADER, PAUSE_HEADER, PRINCIPAL_HEADER, ReadId, StripedRead, parse_header},
 };
 use crate::{context::RequestContext, upstream::read::SpanKind};
 
@@ -79,7 +81,7 @@ impl CacheGroup {
         Ok(Some(Self {
             is_reader,
             listener: listener.to_owned(),
-            id: GroupId::new(listener, name, &cache.storage.origin.backends_digest),
+            id: GroupId::new(listener, name, &cache.storage.origin.backends_digest, cache.signs_as_pod()),
             cache: Arc::clone(cache),
             tls: GroupTls::new(settings, tls)?,
             members: MemberList::new(settings, is_reader, endpoints),
@@ -153,9 +155,20 @@ impl CacheGroup {
                 None => self.striped_read(id),
             });
         classified.can_pause = request.fields.get(PAUSE_HEADER).is_some();
-        (matches!(classified.action, CacheAction::Read(_) | CacheAction::ReadPart(_))
-            && !classified.is_public)
-            .then_some(classified)
+        classified.is_from_own_account = self.tls.has_member_account(context.peer.identity.as_ref());
+        if self.cache.signs_as_pod() {
+            classified.claimed_principal =
+                Some(hex::FromHex::from_hex(request.fields.get(PRINCIPAL_HEADER)?).ok()?);
+        }
+        let is_read = request.method == Method::Head
+            || matches!(classified.action, CacheAction::Read(_) | CacheAction::ReadPart(_));
+        (is_read && !classified.is_public).then_some(classified)
+    }
+
+    /// Returns the header lines of the sender's signature, if the member must use that instead of its own identity.
+    pub(crate) fn relayed_signature(&self, request: &RequestHead) -> Option<Vec<u8>> {
+        let line = |name: &str| Some([name.as_bytes(), b": ", request.fields.get(name)?, b"\r\n"].concat());
+        self.cache.signs_as_pod().then(|| SIGNATURE_HEADERS.into_iter().filter_map(line).flatten().collect())
     }
 
     pub(super) fn start_striped_read(&self) -> Option<StripedRead> {

@@ -1,6 +1,7 @@
 //! The messages between members, which are HTTP/1.1. Performs no I/O.
 //!
-//! Every request has [`GROUP_HEADER`] with the group's ID. A GET is a client's read. `OPTIONS /KEY` with an optional
+//! Every request has [`GROUP_HEADER`] with the group's ID. A GET or HEAD is a client's read.
+//! `OPTIONS /KEY` with an optional
 //! `Range` is a [`Lookup`], which carries no credentials. A response with that header is a [`Reply`]. It
 //! names the member's disk in [`DISK_HEADER`], unless the disk ends with its pod. A member ignores headers that it does
 //! not know, so older ones never claim to have a [complete](Reply::Held) range or to [vouch](Reply::Authorized).
@@ -18,21 +19,12 @@ use sidecar_s3_cache::CacheKey;
 
 use crate::cache::{
     request::RequestedRange,
-    stripes::{
-        PAUSE_HEADER, PROGRESS_HEADER, READ_HEADER, ReadId, STRIPE_BYTES, STRIPE_HEADER, StripedRead,
-        VOUCHER_HEADER, parse_header, read_header_line,
-    },
+    stripes::{GROUP_HEADER, ReadId, STRIPE_BYTES, StripedRead, parse_header, read_header_line},
 };
 
-pub(crate) const GROUP_HEADER: &str = "sidecar-cache-group";
-/// The sender's own `revalidateAfter` for a read, in milliseconds. Without it, a member revalidates the read.
-pub(crate) const MAX_AGE_HEADER: &str = "sidecar-cache-max-age";
 const DISK_HEADER: &str = "sidecar-cache-disk";
 /// The [`EtagDigest`] in a reply.
 const VERSION_HEADER: &str = "sidecar-cache-version";
-/// The request headers that are meant for a member, and never for the origin.
-pub(crate) const MEMBER_HEADERS: [&str; 7] =
-    [GROUP_HEADER, MAX_AGE_HEADER, PAUSE_HEADER, PROGRESS_HEADER, READ_HEADER, STRIPE_HEADER, VOUCHER_HEADER];
 
 /// Keeps a read from reaching a member that would send it to another origin.
 #[derive(Debug)]
@@ -85,9 +77,10 @@ impl From<&MemberError> for Problem {
             MemberError::OtherAccount => {
                 Self::new("it has another ServiceAccount", "check the account in cache.group.members")
             }
-            MemberError::OtherGroup => {
-                Self::new("it has another listener name, cache name or backends", "give all members the same")
-            }
+            MemberError::OtherGroup => Self::new(
+                "it has another listener name, cache name or backends",
+                "give all members the same, and the same awsSigv4.asPod",
+            ),
             MemberError::Refused => Self::new(
                 "connection refused",
                 "check that its sidecar is running and up to date, and that NetworkPolicies allow the port",
@@ -102,12 +95,13 @@ impl From<&MemberError> for Problem {
 }
 
 impl GroupId {
-    /// `cache` is the name of the cache, or `None` for a reader.
-    pub(super) fn new(listener: &str, cache: Option<&str>, backends_digest: &[u8; 32]) -> Self {
+    /// `cache` is the name of the cache, or `None` for a reader. Sidecars that sign as their pod have their own
+    /// IDs, because other members would replace such a signature, or send it with the wrong host.
+    pub(super) fn new(listener: &str, cache: Option<&str>, backends_digest: &[u8; 32], as_pod: bool) -> Self {
+        let mode = if as_pod { "asPod" } else { "" };
         let id = |cache: &str| {
-            hex::encode(
-                &Sha256::digest([listener.as_bytes(), cache.as_bytes(), backends_digest].join(&0))[..16],
-            )
+            let names = [listener.as_bytes(), cache.as_bytes(), backends_digest].join(&0);
+            hex::encode(&Sha256::new().chain_update(names).chain_update(mode).finalize()[..16])
         };
         Self { own: id(cache.unwrap_or_default()), of_readers: id("") }
     }
@@ -241,7 +235,7 @@ mod tests {
 
     #[test]
     fn lookup_survives_round_trip_and_stripes_differ() {
-        let group = GroupId::new("a", Some("b"), &[0; 32]);
+        let group = GroupId::new("a", Some("b"), &[0; 32], false);
         let whole = Lookup { key: CacheKey([7; 32]), range: RequestedRange::Full, read: Some([3; 16]) };
         for (range, is_first_stripe) in [
             (RequestedRange::Full, true),
@@ -253,7 +247,9 @@ mod tests {
             let mut request = RequestHead::default();
             request.parse(lookup.serialize(&group).as_bytes()).unwrap().unwrap();
             assert_eq!(Lookup::parse(&request), Some(lookup));
-            assert!(group.matches(&request) && !GroupId::new("a", Some("b"), &[1; 32]).matches(&request));
+            assert!(
+                group.matches(&request) && !GroupId::new("a", Some("b"), &[1; 32], false).matches(&request)
+            );
             assert_eq!(lookup.placement_hash() == whole.placement_hash(), is_first_stripe);
         }
     }

@@ -76,6 +76,11 @@ impl GroupTls {
         self.is_trusted(peer, TrustedAccounts::may_read)
     }
 
+    /// Returns `true` if the peer has the members' ServiceAccount. Certificate files name none.
+    pub(super) fn has_member_account(&self, peer: Option<&CertificateNames>) -> bool {
+        matches!(self, Self::Identity(..)) && self.is_trusted(peer, TrustedAccounts::is_member)
+    }
+
     fn check_account(&self, stream: Stream, check: AccountCheck) -> Result<Stream, MemberError> {
         let is_trusted = self.is_trusted(stream.peer_identity().as_ref(), check);
         if is_trusted { Ok(stream) } else { Err(MemberError::OtherAccount) }

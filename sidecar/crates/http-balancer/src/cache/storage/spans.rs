@@ -147,6 +147,9 @@ impl SpanSource for StoredSpans {
     }
 
     fn discard(&self) {
-        self.storage.evict(self.record.object.key());
+        let key = self.record.object.key();
+        if self.storage.object_record(&key).is_none_or(|current| current.id() == self.record.id()) {
+            self.storage.evict(key);
+        }
     }
 }

@@ -336,7 +336,13 @@ impl<'a> PartRelay<'a> {
             Err(PartError::Failed(_)) if plan.borrow_mut().follow_slow_download() => return Ok(()),
             // This read's other responses may hold all the connections that the backend allows.
             Err(PartError::Failed(AbortCause::NoResponse)) if plan.borrow_mut().close_all() => return Ok(()),
-            Err(PartError::Failed(cause)) => return Err(self.abort(cause)),
+            Err(PartError::Failed(cause)) => {
+                // A grant would otherwise give the client's next attempt the same outdated start.
+                if let (AbortCause::Changed, Some(cache)) = (cause, &plan.borrow().cache) {
+                    cache.discard();
+                }
+                return Err(self.abort(cause));
+            }
             Err(PartError::FillKeyRejected) => {
                 let mut plan = plan.borrow_mut();
                 plan.resume.drop_fill_key();

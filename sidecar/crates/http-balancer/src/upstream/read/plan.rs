@@ -46,7 +46,7 @@ pub(crate) trait SpanSource: Spans {
     /// Counts other readers' downloads however slow they are. Returns `false` if that changes nothing.
     fn follow_slow_downloads(&self) -> bool;
 
-    /// Forgets the version, because wrong bytes may have been stored.
+    /// Forgets the version, because it is outdated or wrong bytes may have been stored.
     fn discard(&self);
 }
 
