@@ -127,8 +127,10 @@ func (o *Origin) operate(c *call) *Answer {
 		return c.bucket.list(query)
 	case c.key == "" && c.Method == http.MethodPost && query.Has("delete"):
 		return deleteObjects(c)
-	case c.key == "" || query.Has("acl") || query.Has("tagging") || c.Header.Get("X-Amz-Copy-Source") != "":
+	case c.key == "" || query.Has("acl") || query.Has("tagging"):
 		return failure(http.StatusNotImplemented, "NotImplemented")
+	case c.Header.Get("X-Amz-Copy-Source") != "":
+		return o.copyObject(c)
 	case query.Has("uploads") || query.Has("uploadId"):
 		return o.multipart(c)
 	case isRead:

@@ -48,6 +48,10 @@ var (
 )
 
 func main() {
+	if len(os.Args) > 1 {
+		runWorkload(os.Args[1], os.Args[2], os.Args[3])
+		return
+	}
 	operations := map[string]func(*s3.Client, request) (result, error){"get": get, "download": download}
 	for input.More() {
 		var next request

@@ -15,6 +15,6 @@ class Bucket:
     secret_key: str
     session_token: str | None = None
 
-    def connect(self) -> Any:
+    def connect(self, service: str = "s3") -> Any:
         session = boto3.Session(self.access_key, self.secret_key, self.session_token, self.region)
-        return session.client("s3", endpoint_url=self.endpoint)
+        return session.client(service, endpoint_url=self.endpoint)

@@ -73,12 +73,17 @@ class Client:
         self.process.wait()
 
 
+def compile_java(classes: str) -> list[str]:
+    """Return the command that runs a class."""
+    class_path = f"{tool('s3-java-client')}/*:{classes}"
+    subprocess.run(["javac", "-cp", class_path, "-d", classes, *SUITE.glob("java/*.java")], check=True)
+    return ["java", "-cp", class_path, "-Dslf4j.internal.verbosity=ERROR", f"-Djava.io.tmpdir={classes}"]
+
+
 @contextlib.contextmanager
 def running_clients() -> Iterator[dict[str, Client]]:
     with tempfile.TemporaryDirectory() as classes, contextlib.ExitStack() as stack:
-        class_path = f"{tool('s3-java-client')}/*:{classes}"
-        subprocess.run(["javac", "-cp", class_path, "-d", classes, *SUITE.glob("java/*.java")], check=True)
-        java = ["java", "-cp", class_path, "-Dslf4j.internal.verbosity=ERROR", f"-Djava.io.tmpdir={classes}"]
+        java = compile_java(classes)
         commands = {
             "java": [*java, "SdkClient"],
             "go": [tool("s3-go-client")],

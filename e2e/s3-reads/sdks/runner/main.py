@@ -2,7 +2,6 @@
 
 import argparse
 import contextlib
-import os
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -15,6 +14,7 @@ from clients import running_clients
 from dataset import Dataset
 from imitation import running_imitation
 from layouts import LAYOUTS
+from processes import isolate_clients
 from seaweedfs import running_seaweedfs
 from trial import Server, Trial
 
@@ -61,16 +61,6 @@ def parse_arguments() -> tuple[str, list[str], list[str], list[str]]:
         parser.error(f"unknown name {', '.join(unknown)}; choose from these {choices}")
     servers, layouts, scenarios = ([name for name in kind if name in options.names] or kind for kind in kinds.values())
     return options.sidecar, servers, layouts, scenarios
-
-
-def isolate_clients() -> None:
-    """Keep the user's AWS settings and proxies from the clients, so that these run with their defaults."""
-    for name in list(os.environ):
-        if name.startswith("AWS_") or name.lower().endswith("_proxy"):
-            del os.environ[name]
-    os.environ.update(
-        AWS_EC2_METADATA_DISABLED="true", AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull
-    )
 
 
 @contextlib.contextmanager

@@ -17,9 +17,19 @@ START_TIMEOUT_SECONDS = 60
 PORTS = itertools.cycle(range(10_000 + os.getpid() % 20 * 1000, 32_000))
 
 
-def tool(name: str) -> str:
+def tool(name: str, *arguments: str) -> str:
     script = pathlib.Path(__file__).parents[4] / "hack/tool"
-    return subprocess.run([script, name], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
+    return subprocess.run([script, name, *arguments], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
+
+
+def isolate_clients() -> None:
+    """Keep the user's AWS settings and proxies from the clients, so that these run with their defaults."""
+    for name in list(os.environ):
+        if name.startswith("AWS_") or name.lower().endswith("_proxy"):
+            del os.environ[name]
+    os.environ.update(
+        AWS_EC2_METADATA_DISABLED="true", AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull
+    )
 
 
 def free_port() -> int:
@@ -30,8 +40,11 @@ def free_port() -> int:
 
 
 @contextlib.contextmanager
-def running(command: list[str], ready_url: str) -> Iterator[None]:
-    with tempfile.TemporaryFile("w+") as log, subprocess.Popen(command, stdout=log, stderr=log) as process:
+def running(command: list[str], ready_url: str, environment: dict[str, str] | None = None) -> Iterator[None]:
+    with (
+        tempfile.TemporaryFile("w+") as log,
+        subprocess.Popen(command, stdout=log, stderr=log, env=environment) as process,
+    ):
         try:
             deadline = time.monotonic() + START_TIMEOUT_SECONDS
             while not responds(ready_url):
