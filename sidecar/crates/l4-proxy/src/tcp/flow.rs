@@ -21,7 +21,11 @@ use sidecar_net::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{cancel::BackendKeyObserver, urgent};
+use super::{
+    cancel::BackendKeyObserver,
+    replies::{Sent, declines_reply},
+    urgent,
+};
 
 /// A flow switches to splicing after this many bytes of large reads. Below that, splicing is not worth its
 /// extra system calls.
@@ -57,6 +61,8 @@ pub(super) struct Flow {
     /// Whether the source may close without sending any data. If `false`, such an EOF fails with
     /// [`FlowError::EofWithoutData`] instead of being forwarded.
     allows_eof_without_data: bool,
+    /// Whether the source's first message says that it wants no reply.
+    declines_reply: bool,
     close_mode: CloseMode,
     stall_guard: StallGuard,
     /// Scans copied bytes for the PostgreSQL cancel key. It does not see spliced bytes.
@@ -121,6 +127,7 @@ impl Flow {
             start_splicing_at_bytes: SPLICE_THRESHOLD,
             needs_flush: false,
             allows_eof_without_data: true,
+            declines_reply: false,
             close_mode: CloseMode::HalfClose,
             stall_guard: StallGuard::default(),
             cancel_key_observer: None,
@@ -134,6 +141,7 @@ impl Flow {
         Self {
             bytes_read: buffer.filled().len() as u64,
             pending: PendingData::Buffered(buffer),
+            declines_reply: declines_reply(bytes),
             ..Self::new()
         }
     }
@@ -176,6 +184,10 @@ impl Flow {
     /// Returns `true` once the source has reached EOF, and all of its data has been forwarded.
     pub(super) fn has_ended(&self) -> bool {
         self.state == FlowState::Closed
+    }
+
+    pub(super) fn sent(&self) -> Sent {
+        Sent { bytes: self.bytes_read, has_closed: self.has_ended(), declines_reply: self.declines_reply }
     }
 
     /// Returns the number of bytes read from the source.
@@ -309,6 +321,9 @@ impl Flow {
         if count == 0 {
             self.pending = PendingData::Empty;
             self.state = FlowState::Closing;
+        }
+        if let (0, PendingData::Buffered(buffer)) = (self.bytes_read, &self.pending) {
+            self.declines_reply = declines_reply(buffer.filled());
         }
         self.bytes_read += count as u64;
         self.bulk_transfer_bytes += count as u64;

@@ -147,8 +147,7 @@ impl<'a> Relay<'a> {
 
     /// Returns what the client and the server have sent.
     pub(super) fn sent(&self) -> [Sent; 2] {
-        [&self.to_server, &self.to_client]
-            .map(|flow| Sent { bytes: flow.bytes_read(), has_closed: flow.has_ended() })
+        [self.to_server.sent(), self.to_client.sent()]
     }
 
     /// Ends the relay without a reset.

@@ -1,4 +1,4 @@
-//! Decides a connection's outcome from the order of its bytes and its ends, without reading them.
+//! Decides a connection's outcome from the order of its bytes and its ends.
 //!
 //! A connection succeeds with the server's first byte. A pooled one that later breaks or hangs counts once more.
 
@@ -12,6 +12,8 @@ use tokio::time::{Instant, Sleep, sleep};
 const MIN_WAIT: Duration = Duration::from_millis(90);
 /// A client that gives up may first send this much, such as TLS's close_notify.
 const MAX_GOODBYE_BYTES: u64 = 64;
+/// Covers memcached's longest key, which has 250 bytes, and a command's other arguments.
+const MAX_COMMAND_LINE_BYTES: usize = 350;
 /// A working server reacts to its client's EOF within this time.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -20,6 +22,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Sent {
     pub(super) bytes: u64,
     pub(super) has_closed: bool,
+    pub(super) declines_reply: bool,
+}
+
+/// Returns `true` for a memcached command with `noreply`, which some clients add to every write. Only its text tells
+/// it from a request that the server ignores.
+pub(super) fn declines_reply(message: &[u8]) -> bool {
+    let line_length = message.iter().take(MAX_COMMAND_LINE_BYTES).position(|byte| *byte == b'\r');
+    line_length.is_some_and(|length| message[..length].ends_with(b" noreply"))
 }
 
 /// The peer that has aborted a connection.
@@ -37,7 +47,7 @@ pub(super) struct ReplyWatch {
     is_waiting: bool,
     has_server_closed_first: bool,
     has_failed: bool,
-    /// Runs after a client that had replies before has given up on one.
+    /// Runs after a client has closed whose last bytes may not have needed a reply.
     close_timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -81,7 +91,7 @@ impl ReplyWatch {
         self.has_server_closed_first |= server.has_closed && !client.has_closed;
         (self.client, self.server) = (client, server);
         if has_just_closed && !self.has_server_closed_first && self.has_waited(history, now) {
-            if server.bytes == 0 {
+            if server.bytes == 0 && !client.declines_reply {
                 return self.fail(Outcome::Abandoned);
             }
             // The client's last bytes may have been an acknowledgment, which gets no reply.
@@ -103,6 +113,7 @@ impl ReplyWatch {
             _ if self.has_failed => None,
             Some(Aborter::Server) if is_in_use => Some(Outcome::Interrupted),
             _ if self.server.bytes > 0 => None,
+            _ if self.client.declines_reply => Some(Outcome::Success),
             _ if self.has_server_closed_first && history.is_reply_due(self.client.bytes > 0) => {
                 Some(Outcome::Interrupted)
             }
@@ -128,7 +139,7 @@ mod tests {
     use super::{Outcome::*, *};
 
     /// Plays a connection: `c` and `s` send, `g` is the client's goodbye, `C` and `S` close, `.` is a pause, and `!`
-    /// is a reset by the server.
+    /// is a reset by the server. `n` is a write that declines a reply.
     async fn play(steps: &str, history: &ReplyHistory) -> Vec<Outcome> {
         let mut watch = ReplyWatch::new(Instant::now());
         let mut sent = [Sent::default(); 2];
@@ -136,6 +147,13 @@ mod tests {
         for step in steps.chars() {
             match step {
                 'c' => sent[0].bytes += 100,
+                'n' => {
+                    sent[0] = Sent {
+                        bytes: 100,
+                        has_closed: false,
+                        declines_reply: declines_reply(b"set k 0 0 1 noreply\r\nv\r\n"),
+                    }
+                }
                 'g' => sent[0].bytes += 24,
                 's' => sent[1].bytes += 100,
                 'C' => sent[0].has_closed = true,
@@ -166,6 +184,10 @@ mod tests {
             ("idle reset", "cs", "cs.!", &[Success]),
             ("acknowledgment", "cs", "csc..gCS", &[Success]),
             ("goodbye", "cs", "cs.gC.", &[Success]),
+            ("one-way write", "cs", "n.CS", &[Success]),
+            ("idle timeout after a one-way write", "cs", "n..SC", &[Success]),
+            ("one-way write to a hung server", "cs", "n.C.", &[Abandoned]),
+            ("ignored request", "cs", "c.CS", &[Abandoned]),
             ("hung server", "cs", "c.gC.sS", &[Abandoned]),
             ("missing greeting", "sc", ".C", &[Abandoned]),
             ("hung pooled connection", "cs", "cs.c.gC.", &[Success, Abandoned]),
