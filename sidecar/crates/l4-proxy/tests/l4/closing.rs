@@ -1,6 +1,9 @@
 //! Tests that a close propagates to the other side unchanged, as either EOF or a reset.
 
-use std::{io, time::Duration};
+use std::{
+    io,
+    time::{Duration, Instant},
+};
 
 use serde_json::json;
 use sidecar_core::balance::ListenerStatus;
@@ -101,17 +104,23 @@ async fn idle_timeout_closes_only_idle_connection() {
     let backend = EchoBackend::start(b'a').await;
     let sidecar = TcpSidecar::start(json!({"timeouts": {"idle": "400ms"}}), &[backend.address]).await;
     let (mut idle, _) = sidecar.connect_and_greet().await;
+    let mut previous_write = Instant::now();
     let (mut active, _) = sidecar.connect_and_greet().await;
-    let traffic = tokio::spawn(async move {
-        let mut tick = tokio::time::interval(Duration::from_millis(50));
-        for _ in 0..20 {
-            tick.tick().await;
-            active.write_u8(1).await.unwrap();
-            active.read_u8().await.unwrap();
+    for _ in 0..20 {
+        let write = Instant::now();
+        if active.write_u8(1).await.is_err() || with_step_timeout("a reply", active.read_u8()).await.is_err()
+        {
+            // A busy machine can pause this test until the connection really is idle.
+            assert!(
+                previous_write.elapsed() >= Duration::from_millis(400),
+                "an active connection was closed"
+            );
+            break;
         }
-    });
+        previous_write = write;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     assert!(with_step_timeout("the idle connection to close", idle.read_u8()).await.is_err());
-    with_step_timeout("traffic on the active connection", traffic).await.unwrap();
     assert!(sidecar.metric("sidecar_tcp_failed_total{listener=\"db\",cause=\"Idle\"") > 0.5);
 }
 
