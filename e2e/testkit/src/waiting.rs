@@ -9,7 +9,8 @@ use anyhow::{Result, bail};
 
 /// Default timeout for one test step, generous enough for a busy machine.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Cluster state changes slowly, so it is polled less often.
 const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -32,10 +33,16 @@ pub async fn wait_until(description: &str, condition: impl FnMut() -> bool) {
 
 /// Polls until `condition` holds, without a timeout.
 pub async fn poll_until_true(mut condition: impl FnMut() -> bool) {
+    let started_at = Instant::now();
     while !condition() {
         // An interval would not yield if `condition` took longer than its period.
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(poll_interval(started_at)).await;
     }
+}
+
+/// Backs off, because a poll of `/metrics` costs a debug sidecar 3 ms of CPU time. A wait gets 5% longer at most.
+fn poll_interval(started_at: Instant) -> Duration {
+    (started_at.elapsed() / 20).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
 }
 
 /// Blocks until `attempt` returns a value. Panics after [`STEP_TIMEOUT`].
@@ -53,7 +60,7 @@ pub fn retry_with_timeout<T>(
     loop {
         match attempt() {
             Ok(Some(value)) => return Ok(value),
-            _ if started_at.elapsed() < limit => thread::park_timeout(POLL_INTERVAL),
+            _ if started_at.elapsed() < limit => thread::park_timeout(poll_interval(started_at)),
             Ok(None) => bail!("timed out after {limit:?} waiting for: {description}"),
             Err(error) => {
                 return Err(error.context(format!("timed out after {limit:?} waiting for: {description}")));
