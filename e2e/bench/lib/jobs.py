@@ -1,6 +1,7 @@
 """Runs jobs that reread data in MinIO, which is 25 ms away: directly, through nginx and through each kind of cache.
 
-Prints the origin's requests, those for data files, its bytes and the time. Fails if a job reads anything wrong.
+Prints the origin's requests, those for data files, its bytes and the time. Fails if a job reads anything wrong,
+or if the jobs with roles miss their targets.
 """
 
 import argparse
@@ -15,6 +16,7 @@ import re
 import tempfile
 import threading
 import time
+import uuid
 import zlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -25,7 +27,9 @@ import deltalake  # type: ignore[import-not-found]
 import pyarrow  # type: ignore[import-not-found]
 import pyiceberg.catalog  # type: ignore[import-not-found]
 from botocore.config import Config  # type: ignore[import-not-found]
+from botocore.exceptions import ClientError  # type: ignore[import-not-found]
 from queries import PASSWORD, REGION, USER, backends, free_port, listening, running, write_certificate
+from roles import READER, WRITER, Issuer
 
 LATENCY_SECONDS = 0.025
 # Objects are not cached during their first two seconds.
@@ -38,6 +42,11 @@ THREADS = 8
 PODS = 8
 MEMBERS = 3
 COMMITS = 10
+# A warm job may send this share of the direct requests.
+MAX_WARM_SHARE = 0.01
+REVOCATION_SECONDS = 5
+REVOCATION_FILES = 10
+READ_KINDS = ["head", "whole", "open range"]
 # The limit for each connection in the `download` job, and the size of its object.
 DOWNLOAD_BYTES_PER_SECOND = 20_000_000
 DOWNLOAD_MIB = 256
@@ -64,6 +73,8 @@ http {{
 
 # Starts the sidecars of a job with this many pods, and yields the port that each pod uses.
 StartPods = Callable[[int], contextlib.AbstractContextManager[list[int]]]
+# The same for pods with this role.
+StartRolePods = Callable[[str, int], contextlib.AbstractContextManager[list[int]]]
 
 
 @dataclasses.dataclass
@@ -118,6 +129,8 @@ def main() -> None:
     parser.add_argument("--model-mib", type=int, default=4096)
     jobs = {
         "epochs": run_epochs,
+        "sessions": run_sessions,
+        "revocation": run_revocation,
         "model": run_model,
         "download": run_download,
         "delta": run_delta,
@@ -126,25 +139,37 @@ def main() -> None:
     parser.add_argument("--jobs", nargs="+", choices=jobs, default=list(jobs))
     parser.add_argument("--variants", nargs="+", choices=VARIANTS, default=VARIANTS)
     options = parser.parse_args()
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        del os.environ[name]
     os.environ.update(AWS_EC2_METADATA_DISABLED="true", MINIO_BROWSER="off", MINIO_UPDATE="off")
     os.environ.update(MINIO_ROOT_USER=USER, MINIO_ROOT_PASSWORD=PASSWORD)
     link = Link(free_port(), free_port())
     threading.Thread(target=asyncio.run, args=[link.serve()], daemon=True).start()
     command = [options.minio, "server", "--quiet", "--address", f"127.0.0.1:{link.origin_port}"]
-    with tempfile.TemporaryDirectory() as data, running([*command, data], link.origin_port, "/minio/health/cluster"):
+    with (
+        tempfile.TemporaryDirectory() as data,
+        Issuer(data, link.origin_port) as issuer,
+        running([*command, f"{data}/minio"], link.origin_port, "/minio/health/cluster", issuer.minio_environment()),
+    ):
+        options.issuer = issuer
         s3_client(link.origin_port).create_bucket(Bucket="lake")
         print("requests\tfor data\tMiB\tseconds\tjob\tthrough")
         for job in options.jobs:
             jobs[job](link, options)
 
 
-def run_epochs(link: Link, options: argparse.Namespace) -> None:
-    """Each epoch has new processes and, in a group, a new pod."""
+def upload_files(link: Link, count: int) -> list[int]:
     writer = s3_client(link.origin_port)
-    numbers = list(range(options.files))
+    numbers = list(range(count))
     with ThreadPoolExecutor(THREADS) as threads:
         list(threads.map(lambda n: writer.put_object(Bucket="lake", Key=f"data/{n}", Body=file_content(n)), numbers))
     time.sleep(SETTLE_SECONDS)
+    return numbers
+
+
+def run_epochs(link: Link, options: argparse.Namespace) -> None:
+    """Each epoch has new processes and, in a group, a new pod."""
+    numbers = upload_files(link, options.files)
     context = multiprocessing.get_context("spawn")
     for variant in options.variants:
         with empty_cache(variant, link, options) as start_pods:
@@ -172,6 +197,87 @@ def read_files(port: int, numbers: list[int]) -> None:
 
     with ThreadPoolExecutor(THREADS) as threads:
         list(threads.map(read, numbers))
+
+
+def run_sessions(link: Link, options: argparse.Namespace) -> None:
+    """The sidecars sign as their pods, each with its own session. The members have no identity."""
+    numbers = upload_files(link, options.files)
+
+    def run_epoch(job: str, variant: str, ports: list[int], max_requests: float = float("inf")) -> None:
+        random.Random(job).shuffle(numbers)
+        with link.measure(job, variant):
+            check(count_allowed(link, ports, numbers) == len(numbers) * len(READ_KINDS), job)
+        if link.requests > max_requests:
+            raise ValueError(f"{job} sent {link.requests} requests, but the target is {max_requests:.0f}")
+
+    run_epoch("sessions", "direct", [link.port])
+    target = link.requests * MAX_WARM_SHARE
+    for variant, pods in [("disk-immutable", 1), ("readers", PODS)]:
+        with role_cache(variant, "24h", link, options) as start_pods:
+            with start_pods(READER, pods) as ports:
+                run_epoch("sessions, epoch 1", variant, ports)
+                options.issuer.wait_for_renewals(pods)
+                run_epoch("sessions, epoch 2", variant, ports, target)
+            if variant == "readers":
+                with start_pods(READER, pods) as ports:
+                    run_epoch("sessions, new job", variant, ports, target)
+
+
+def run_revocation(link: Link, options: argparse.Namespace) -> None:
+    """Both roles have the same ServiceAccount."""
+    numbers = upload_files(link, REVOCATION_FILES)
+
+    def warm(ports: list[int]) -> None:
+        check(count_allowed(link, ports, numbers) == len(numbers) * len(READ_KINDS), "the allowed role's data")
+
+    def expect_denials(job: str, variant: str, ports: list[int]) -> None:
+        with link.measure(job, variant):
+            if count := count_allowed(link, ports, numbers):
+                raise ValueError(f"the {job} was allowed {count} reads through {variant}")
+
+    with role_cache("readers", "24h", link, options) as start_pods:
+        with start_pods(READER, 1) as ports:
+            warm(ports)
+        with start_pods(WRITER, 1) as ports:
+            expect_denials("denied role", "readers", ports)
+    for variant in ["disk-immutable", "readers"]:
+        with role_cache(variant, f"{REVOCATION_SECONDS}s", link, options) as start_pods, start_pods(READER, 1) as ports:
+            warm(ports)
+            options.issuer.set_read_access(READER, "Deny")
+            deadline = time.monotonic() + REVOCATION_SECONDS
+            # Hits must not extend the time.
+            while time.monotonic() < deadline:
+                count_allowed(link, ports, numbers)
+            expect_denials("revoked role", variant, ports)
+            options.issuer.set_read_access(READER, "Allow")
+
+
+def count_allowed(link: Link, ports: list[int], numbers: list[int]) -> int:
+    """Spreads the files over the pods, reads each in all ways, and returns the number of reads that succeed."""
+    clients = [s3_client(port, USER if port == link.port else uuid.uuid4().hex) for port in ports]
+
+    def read(index: int) -> int:
+        return sum(is_allowed(clients[index % len(clients)], kind, numbers[index]) for kind in READ_KINDS)
+
+    with ThreadPoolExecutor(THREADS) as threads:
+        return sum(threads.map(read, range(len(numbers))))
+
+
+def is_allowed(client: Any, kind: str, number: int) -> bool:
+    target = {"Bucket": "lake", "Key": f"data/{number}"}
+    try:
+        if kind == "head":
+            check(client.head_object(**target)["ContentLength"] == FILE_BYTES, f"the size of file {number}")
+        elif kind == "whole":
+            check(client.get_object(**target)["Body"].read() == file_content(number), f"file {number}")
+        else:
+            body = client.get_object(**target, Range="bytes=100-")["Body"].read()
+            check(body == file_content(number)[100:], f"the end of file {number}")
+    except ClientError as error:
+        if error.response["Error"]["Code"] not in ["403", "AccessDenied"]:
+            raise
+        return False
+    return True
 
 
 def upload_model(link: Link, mebibytes: int) -> int:
@@ -278,10 +384,10 @@ def delta_options(port: int) -> dict[str, str]:
     return {**keys, "aws_endpoint_url": f"http://127.0.0.1:{port}", "aws_allow_http": "true"}
 
 
-def s3_client(port: int) -> Any:
+def s3_client(port: int, access_key: str = USER) -> Any:
     """Uses the port as a proxy, so that all pods send the same host, as they do in a cluster."""
     config = Config(proxies={"http": f"http://127.0.0.1:{port}"}, s3={"addressing_style": "path"}, read_timeout=600)
-    session = boto3.Session(USER, PASSWORD, region_name=REGION)
+    session = boto3.Session(access_key, PASSWORD, region_name=REGION)
     return session.client("s3", endpoint_url="http://minio.test", config=config)
 
 
@@ -306,12 +412,7 @@ def empty_cache(variant: str, link: Link, options: argparse.Namespace) -> Iterat
         if variant != "readers":
             yield lambda pods: contextlib.nullcontext([port] * pods)
             return
-        member_ports = [free_port() for _ in range(MEMBERS)]
-        group = {"address": "127.0.0.1", "members": backends(member_ports), "certificate": write_certificate(directory)}
-        for member_port in member_ports:
-            member = {**cache, **IMMUTABLE, "group": {**group, "port": member_port}}
-            stack.enter_context(listening(options.sidecar, [link.port], cache=member))
-        reader = {**IMMUTABLE, "local": {"capacity": 0}, "group": group}
+        reader = IMMUTABLE | stack.enter_context(members(options.sidecar, link, cache | IMMUTABLE))
 
         @contextlib.contextmanager
         def start_readers(pods: int) -> Iterator[list[int]]:
@@ -319,6 +420,37 @@ def empty_cache(variant: str, link: Link, options: argparse.Namespace) -> Iterat
                 yield [job.enter_context(listening(options.sidecar, [link.port], cache=reader)) for _ in range(pods)]
 
         yield start_readers
+
+
+@contextlib.contextmanager
+def role_cache(variant: str, interval: str, link: Link, options: argparse.Namespace) -> Iterator[StartRolePods]:
+    signing = {"region": REGION, "asPod": True}
+    sites = [{"name": "minio", "backends": backends([link.port]), "host": "origin.test", "awsSigv4": signing}]
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+        cache = {**IMMUTABLE, "revalidateAfter": interval, "local": {"directory": directory, "capacity": "10Gi"}}
+        if variant == "readers":
+            cache = stack.enter_context(members(options.sidecar, link, cache, sites=sites))
+
+        @contextlib.contextmanager
+        def start_pods(role: str, count: int) -> Iterator[list[int]]:
+            environments = [options.issuer.pod_environment(role) for _ in range(count)]
+            pods = [listening(options.sidecar, [link.port], env, cache=cache, sites=sites) for env in environments]
+            with contextlib.ExitStack() as job:
+                yield [job.enter_context(pod) for pod in pods]
+
+        yield start_pods
+
+
+@contextlib.contextmanager
+def members(sidecar: str, link: Link, cache: dict[str, Any], **fields: Any) -> Iterator[dict[str, Any]]:
+    """Runs a group's members, and yields the cache settings of a reader."""
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+        ports = [free_port() for _ in range(MEMBERS)]
+        group = {"address": "127.0.0.1", "members": backends(ports), "certificate": write_certificate(directory)}
+        for port in ports:
+            member = {**cache, "group": {**group, "port": port}}
+            stack.enter_context(listening(sidecar, [link.port], cache=member, **fields))
+        yield {"local": {"capacity": 0}, "group": group}
 
 
 if __name__ == "__main__":

@@ -227,7 +227,9 @@ def backends(ports: list[int]) -> list[dict[str, list[str]]]:
 
 
 @contextlib.contextmanager
-def listening(sidecar: str, backend_ports: list[int], **fields: Any) -> Iterator[int]:
+def listening(
+    sidecar: str, backend_ports: list[int], environment: dict[str, str] | None = None, **fields: Any
+) -> Iterator[int]:
     """Runs a sidecar whose listener has the additional fields, and yields its port."""
     port = free_port()
     admin = free_port()
@@ -235,15 +237,17 @@ def listening(sidecar: str, backend_ports: list[int], **fields: Any) -> Iterator
         sites = [{"name": "minio", "backends": backends(backend_ports)}]
         config = pathlib.Path(directory, "sidecar.yaml")
         config.write_text(json.dumps({"http": [{"name": "s3", "port": port, "sites": sites, **fields}]}))
-        with running(
-            [sidecar, "run", "--config", str(config), "--admin-address", f"127.0.0.1:{admin}"], admin, "/ready"
-        ):
+        command = [sidecar, "run", "--config", str(config), "--admin-address", f"127.0.0.1:{admin}"]
+        with running(command, admin, "/ready", environment):
             yield port
 
 
 @contextlib.contextmanager
-def running(command: list[str], port: int, ready_path: str) -> Iterator[None]:
-    with tempfile.TemporaryFile("w+") as log, subprocess.Popen(command, stdout=log, stderr=log) as process:
+def running(
+    command: list[str], port: int, ready_path: str, environment: dict[str, str] | None = None
+) -> Iterator[None]:
+    env = {**os.environ, **(environment or {})}
+    with tempfile.TemporaryFile("w+") as log, subprocess.Popen(command, stdout=log, stderr=log, env=env) as process:
         try:
             deadline = time.monotonic() + TIMEOUT_SECONDS
             while not responds(f"http://127.0.0.1:{port}{ready_path}"):
