@@ -18,8 +18,15 @@ pub(super) struct TurnGuard<'a> {
 
 impl<'a> TurnGuard<'a> {
     /// Returns `None` after [`TURN_TIMEOUT`]. Otherwise, use the turn before the next `.await`.
-    pub(super) async fn acquire(local: &'a LocalStore, keys: &[Vec<u8>]) -> Option<Self> {
+    pub(super) async fn acquire(
+        local: &'a LocalStore,
+        keys: &[Vec<u8>],
+        collects_increments: bool,
+    ) -> Option<Self> {
         let turn = local.node().begin_turn(local.now(), keys);
+        if collects_increments {
+            local.node().collect_increments(turn);
+        }
         let guard = Self { local, turn };
         let deadline = Instant::now() + TURN_TIMEOUT;
         while Instant::now() < deadline {

@@ -74,7 +74,7 @@ impl Node {
     pub(super) fn prune_peers(&mut self, now: Now) {
         let connected: Vec<u64> =
             self.connections.values().filter_map(|connection| connection.peer_boot_id).collect();
-        self.turns.prune_silences(&connected);
+        self.turns.prune_peers(&connected, self.tombstone_collector.clock_before_watermark_lag());
         self.replication.prune_peers(now.monotonic, self.timings.absence_timeout, &connected);
     }
 }

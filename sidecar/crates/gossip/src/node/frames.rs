@@ -150,6 +150,7 @@ impl Node {
             Some(Frame::Push { request_id, entries }) => self.handle_push(now, id, request_id, &entries),
             Some(Frame::TurnRequest(request)) => self.handle_turn_request(now, id, request),
             Some(Frame::TurnReply(reply)) => self.handle_turn_reply(now, id, &reply),
+            Some(Frame::TurnRelease(release)) => self.handle_turn_release(now, id, &release),
             Some(Frame::ShareOffer(offer)) => self.handle_share_offer(now, id, offer),
             Some(Frame::ShareClaim { request_id, held_count, synced_at }) => {
                 self.handle_share_claim(now, id, request_id, held_count, synced_at)
@@ -189,7 +190,7 @@ impl Node {
         }
         let is_self = hello.boot_id == self.settings.boot_id;
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        connection.takes_turns = newest_common_version >= wire::TURNS_MIN_VERSION;
+        connection.protocol_version = newest_common_version;
         if newest_common_version >= wire::HANDOVER_MIN_VERSION {
             connection.share_offer.get_or_insert_default();
         }
@@ -207,6 +208,8 @@ impl Node {
         }
         // Only trust the peer's clock once it has proven that it belongs to the group.
         self.clock.observe(now, clock);
+        // The peer may have been cut off, and have decided without this node.
+        self.agreement.forget(hello.boot_id);
         self.offer_share_ids_on(now, id);
         if is_first_hello && self.startup.is_pending() {
             self.rounds.expedite_next_round(now.monotonic);

@@ -28,6 +28,7 @@ mod local;
 mod members;
 mod merge;
 mod output;
+mod owners;
 mod peer_mode;
 mod push;
 mod readiness;
@@ -54,9 +55,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use self::{
     cache::Caches, connections::PeerConnection, continuity::DataRetention, deletions::DeletionLog,
-    expired::RecentlyExpired, expiry::ExpiryIndex, handover::ShareIds, members::Membership, push::PushQueue,
-    replication::ReplicationTracker, round::RoundScheduler, standalone::PeerMode, status::StartupState,
-    turn_table::TurnTable, watermark::TombstoneCollector,
+    expired::RecentlyExpired, expiry::ExpiryIndex, handover::ShareIds, members::Membership,
+    owners::Agreement, push::PushQueue, replication::ReplicationTracker, round::RoundScheduler,
+    standalone::PeerMode, status::StartupState, turn_table::TurnTable, watermark::TombstoneCollector,
 };
 pub use self::{
     capacity::{Shortage, Shortages},
@@ -100,6 +101,7 @@ pub struct Node {
     last_request_id: u64,
     rounds: RoundScheduler,
     turns: TurnTable,
+    agreement: Agreement,
     pub(crate) share_ids: ShareIds,
 
     /// Extra bytes allowed for tombstones, on top of one fifth of `max_size`. Tests lower this value.
@@ -140,6 +142,7 @@ impl Node {
             outputs: VecDeque::new(),
             last_request_id: 0,
             turns: TurnTable::default(),
+            agreement: Agreement::default(),
             share_ids: ShareIds::default(),
             rounds: RoundScheduler::new(now.monotonic, timings.connection_rotation_interval),
             tombstone_headroom_bytes: capacity::TOMBSTONE_HEADROOM_BYTES,

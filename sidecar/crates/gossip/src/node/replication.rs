@@ -163,6 +163,13 @@ impl ReplicationTracker {
         }
     }
 
+    /// Returns whether a round with `peer` has completed that began after `time` by both nodes' clocks.
+    pub(super) fn has_synced_since(&self, peer: u64, time: Timestamp) -> bool {
+        self.peers
+            .get(&peer)
+            .is_some_and(|progress| progress.peer_clock.min(progress.replicated_up_to) > time)
+    }
+
     /// Drops disconnected peers that have not completed a round within `absence_timeout`.
     pub(super) fn prune_peers(&mut self, now: Duration, absence_timeout: Duration, connected: &[u64]) {
         self.awaited_since.retain(|boot_id, _| connected.contains(boot_id));

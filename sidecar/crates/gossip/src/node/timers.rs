@@ -65,6 +65,7 @@ impl Node {
             self.update_readiness(now);
             self.store.prune_pins();
             self.review_handover(now);
+            self.turns.expire_grants(now.monotonic, self.clock.read(now), &self.replication);
             if self.rounds.can_begin_round()
                 && let Some(connection) = self.pick_round_connection(now)
             {

@@ -6,7 +6,8 @@ use super::{
     Node,
     merge::MergeOutcome,
     output::ConnectionId,
-    turn_table::{GRANT_LIFETIME, TURN_REQUEST_INTERVAL, Turn},
+    owners::owner_among,
+    turn_table::{GRANT_LIFETIME, MAX_SILENT_INTERVALS, OwnTurn, TURN_REQUEST_INTERVAL, Turn},
     write_wait::Replicas,
 };
 use crate::{
@@ -14,8 +15,18 @@ use crate::{
     counter,
     store::{EntryId, HashPrefix},
     version::Version,
-    wire::{EntryBatch, MAX_TURN_KEYS, TurnAnswer, TurnReply, TurnRequest, encode},
+    wire::{
+        EntryBatch, MAX_BATCH_BYTES, MAX_LIST_LEN, MAX_TURN_KEYS, OWNERS_MIN_VERSION, TURNS_MIN_VERSION,
+        TurnAnswer, TurnRelease, TurnReply, TurnRequest, encode,
+    },
 };
+
+/// The state of a peer across all connections to it.
+#[derive(Clone, Copy, Default)]
+struct Peer {
+    protocol_version: u8,
+    heard_at: Duration,
+}
 
 impl Node {
     /// Starts waiting for a turn with the first [`MAX_TURN_KEYS`] of `keys`.
@@ -27,51 +38,78 @@ impl Node {
         turn
     }
 
-    /// Returns `true` if this node has the reachable peers' latest entries for the keys, and none of them has a
-    /// turn with one. The caller must then read and write at once, and end the turn. Until then, call this after
+    /// Makes a turn ask every peer if one of its keys is a counter, because increments bypass the owner.
+    pub fn collect_increments(&mut self, turn: Turn) {
+        let hashes = self.turns.own.get(&turn.0).into_iter().flat_map(|own| &own.key_hashes);
+        let has_counter = hashes
+            .flat_map(|hash| self.entries_with_hash(*hash))
+            .any(|id| counter::is_counter(self.store.entry(id).value));
+        self.turns.own.entry(turn.0).and_modify(|own| own.asks_everyone = has_counter);
+    }
+
+    /// Returns `true` if no reachable peer has a turn with one of the keys, and this node has the writes of their
+    /// earlier turns. The caller must then read and write at once, and end the turn. Until then, call this after
     /// every change to the node, and at least every [`TURN_REQUEST_INTERVAL`].
     pub fn advance_turn(&mut self, now: Now, turn: Turn) -> bool {
         let Some(own) = self.turns.own.get(&turn.0) else { return false };
         let started_at = own.started_at;
-        let mut heard_at = BTreeMap::new();
-        let mut deciding_peers = Vec::new();
+        let mut peers = BTreeMap::<u64, Peer>::new();
         for connection in self.connections.values() {
-            let Some(peer) = connection.peer_boot_id else { continue };
-            if connection.takes_turns && !heard_at.contains_key(&peer) {
-                deciding_peers.push(peer);
-            }
-            let time = heard_at.entry(peer).or_insert(Duration::ZERO);
-            *time = connection.last_received_at.max(*time);
+            let Some(boot_id) = connection.peer_boot_id else { continue };
+            let peer = peers.entry(boot_id).or_default();
+            peer.protocol_version = connection.protocol_version;
+            peer.heard_at = peer.heard_at.max(connection.last_received_at);
         }
-        let unconnected = self
-            .dial_other_members(now, started_at, Replicas::Reachable, |peer| heard_at.contains_key(&peer));
+        let unconnected =
+            self.dial_other_members(now, started_at, Replicas::Reachable, |peer| peers.contains_key(&peer));
         let mut is_granted = unconnected.pending == 0;
-        for peer in deciding_peers {
-            is_granted &= self.ask_for_turn(now, turn, peer, heard_at[&peer]);
+        if is_granted {
+            let view = possible_owners(&peers).fold(self.settings.boot_id, u64::wrapping_add);
+            self.agreement.adopt(view, self.clock.read(now));
+        }
+        for peer in self.peers_to_ask(&self.turns.own[&turn.0], &peers) {
+            is_granted &= self.ask_for_turn(now, turn, peer, peers[&peer].heard_at);
+        }
+        if is_granted {
+            let versions = self.key_versions(turn);
+            self.turns.own.entry(turn.0).and_modify(|own| own.versions_read = versions);
         }
         is_granted
     }
 
     /// Ends or abandons a turn, and passes the keys on to the peers that wait for them.
     pub fn end_turn(&mut self, now: Now, turn: Turn) {
-        for (peer, request) in self.turns.end(turn, self.settings.boot_id) {
-            if let Some(connection) = self.writable_connection_to(peer) {
-                self.grant_turn(now, connection, &request);
-            }
+        let Some(own) = self.turns.end(turn) else { return };
+        let (writes, is_complete) = self.entries_newer_than(now, &own.versions_read);
+        // Large writes are left to replication, so that they are not sent twice.
+        let writes = Some(&writes).filter(|writes| is_complete && writes.byte_count() <= MAX_BATCH_BYTES);
+        for id in own.release_on.into_values() {
+            let is_writable = self.connections.get(&id).is_some_and(|connection| connection.is_writable());
+            let frame = encode::build_turn_release_frame(
+                self.clock.read(now),
+                turn.0,
+                writes.filter(|_| is_writable),
+            );
+            self.send(id, frame);
         }
+        self.grant_deferred_turns(now);
     }
 
     pub(super) fn handle_turn_request(&mut self, now: Now, id: ConnectionId, request: TurnRequest) {
         let connection = self.connections.get(&id).filter(|connection| connection.is_writable());
         let Some(peer) = connection.and_then(|connection| connection.peer_boot_id) else { return };
-        if !self.turns.precedes(self.settings.boot_id, peer, &request) {
-            return self.grant_turn(now, id, &request);
+        if let Some(view) = request.view {
+            self.agreement.adopt(view, self.clock.read(now));
+        }
+        self.turns.take_deferred((request.turn, peer));
+        if !self.turns.blocks(self.settings.boot_id, peer, &request) {
+            return self.grant_turn(now, id, peer, &request);
         }
         // The answer shows that this node is alive, so that it is not skipped.
         let frame = encode::build_turn_reply_frame(
             self.clock.read(now),
             &request,
-            TurnAnswer::Wait,
+            &TurnAnswer::Wait,
             &EntryBatch::default(),
         );
         self.send(id, frame);
@@ -97,11 +135,52 @@ impl Node {
             }
         }
         let Some(own) = self.turns.own.get_mut(&reply.turn) else { return };
-        match reply.answer {
+        match &reply.answer {
             TurnAnswer::Granted => _ = own.granted_until.insert(peer, deadline),
+            TurnAnswer::Recorded { rivals } => {
+                own.granted_until.insert(peer, deadline);
+                own.rivals.extend(rivals);
+                self.agreement.record_answer(peer, reply.turn, self.clock.read(now));
+            }
             TurnAnswer::MoreEntries if has_progressed => _ = own.asked_at.remove(&peer),
             TurnAnswer::MoreEntries | TurnAnswer::Wait => {}
         }
+    }
+
+    pub(super) fn handle_turn_release(&mut self, now: Now, id: ConnectionId, release: &TurnRelease<'_>) {
+        let Some(peer) = self.connections.get(&id).and_then(|connection| connection.peer_boot_id) else {
+            return;
+        };
+        self.turns.take_deferred((release.turn, peer));
+        let Some(granted_at) = self.turns.remove_grant((release.turn, peer)) else { return };
+        // The values in a delayed frame may have expired since.
+        let writes = release.writes.as_ref().filter(|_| now.monotonic < granted_at + GRANT_LIFETIME);
+        let has_writes = writes
+            .is_some_and(|writes| writes.iter().all(|item| self.merge(now, item) != MergeOutcome::StoreFull));
+        if !has_writes {
+            self.turns.unreported.insert(peer, self.clock.read(now));
+        }
+        self.grant_deferred_turns(now);
+    }
+
+    /// Returns the owners of the keys, the rivals, and the peers that may not ask the same owners.
+    fn peers_to_ask(&self, own: &OwnTurn, peers: &BTreeMap<u64, Peer>) -> Vec<u64> {
+        let everyone =
+            peers.iter().filter(|(_, peer)| peer.protocol_version >= TURNS_MIN_VERSION).map(|(id, _)| *id);
+        if own.asks_everyone || own.key_hashes.len() > peers.len() {
+            return everyone.collect();
+        }
+        let mut needed = self.turns.rivals(own.key_hashes.iter().copied());
+        needed.extend(&own.rivals);
+        for owner in own.key_hashes.iter().filter_map(|hash| owner_among(possible_owners(peers), *hash)) {
+            if self.turns.silent_intervals(owner, peers[&owner].heard_at) > 0 {
+                return everyone.collect();
+            }
+            needed.insert(owner);
+        }
+        everyone
+            .filter(|peer| needed.contains(peer) || !self.agreement.includes(*peer, &self.replication))
+            .collect()
     }
 
     /// Sends a request if one is due. Returns whether the peer has granted the turn or is skipped.
@@ -111,23 +190,58 @@ impl Node {
         if own.asked_at.get(&peer).is_none_or(|time| now.monotonic >= *time + TURN_REQUEST_INTERVAL) {
             own.asked_at.insert(peer, now.monotonic);
             let turn_age = now.monotonic.saturating_sub(own.started_at);
-            let key_hashes = own.key_hashes.clone();
             self.turns.record_request(now.monotonic, peer, heard_at);
             if let Some(connection) = self.writable_connection_to(peer) {
-                let version =
-                    |hash| self.entries_with_hash(hash).first().map(|id| self.store.entry(*id).version);
-                let keys = key_hashes.into_iter().map(|hash| (hash, version(hash).unwrap_or(Version::NONE)));
-                let request = TurnRequest { turn: turn.0, turn_age, keys: keys.collect() };
+                let records_grants = self.connections[&connection].protocol_version >= OWNERS_MIN_VERSION;
+                if records_grants && let Some(own) = self.turns.own.get_mut(&turn.0) {
+                    own.release_on.insert(peer, connection);
+                }
+                let view = records_grants.then_some(self.agreement.view());
+                let request = TurnRequest { turn: turn.0, turn_age, keys: self.key_versions(turn), view };
                 let frame = encode::build_turn_request_frame(self.clock.read(now), &request);
                 self.send(connection, frame);
             }
         }
-        is_granted || self.turns.is_silent(peer, heard_at)
+        is_granted || self.turns.silent_intervals(peer, heard_at) >= MAX_SILENT_INTERVALS
     }
 
-    fn grant_turn(&mut self, now: Now, connection: ConnectionId, request: &TurnRequest) {
+    /// Grants the requests that no longer have to wait, earliest first. Each grant can block the later ones.
+    fn grant_deferred_turns(&mut self, now: Now) {
+        for id @ (_, peer) in self.turns.deferred.keys().copied().collect::<Vec<_>>() {
+            if !self.turns.blocks(self.settings.boot_id, peer, &self.turns.deferred[&id])
+                && let Some(request) = self.turns.take_deferred(id)
+                && let Some(connection) = self.writable_connection_to(peer)
+            {
+                self.grant_turn(now, connection, peer, &request);
+            }
+        }
+    }
+
+    fn grant_turn(&mut self, now: Now, connection: ConnectionId, peer: u64, request: &TurnRequest) {
+        let (batch, is_complete) = self.entries_newer_than(now, &request.keys);
+        let answer = if !is_complete {
+            TurnAnswer::MoreEntries
+        } else if request.view.is_some() {
+            let rivals = self.turns.rivals(request.key_hashes()).into_iter().take(MAX_LIST_LEN).collect();
+            self.turns.record_grant(now.monotonic, peer, request);
+            TurnAnswer::Recorded { rivals }
+        } else {
+            TurnAnswer::Granted
+        };
+        let frame = encode::build_turn_reply_frame(self.clock.read(now), request, &answer, &batch);
+        self.send(connection, frame);
+    }
+
+    fn key_versions(&self, turn: Turn) -> Vec<(u64, Version)> {
+        let version = |hash| self.entries_with_hash(hash).first().map(|id| self.store.entry(*id).version);
+        let hashes = self.turns.own.get(&turn.0).into_iter().flat_map(|own| &own.key_hashes);
+        hashes.map(|hash| (*hash, version(*hash).unwrap_or(Version::NONE))).collect()
+    }
+
+    /// Returns the entries that a node with these versions lacks, and whether all of them fit into the batch.
+    fn entries_newer_than(&self, now: Now, versions: &[(u64, Version)]) -> (EntryBatch, bool) {
         let mut batch = EntryBatch::default();
-        let is_complete = request.keys.iter().all(|(hash, known)| {
+        let is_complete = versions.iter().all(|(hash, known)| {
             self.entries_with_hash(*hash).into_iter().all(|id| {
                 let entry = self.store.entry(id);
                 // An older state of a counter can have increments that the newer one lacks.
@@ -136,9 +250,7 @@ impl Node {
                 !is_news || batch.push(self.wire_entry(now, id))
             })
         });
-        let answer = if is_complete { TurnAnswer::Granted } else { TurnAnswer::MoreEntries };
-        let frame = encode::build_turn_reply_frame(self.clock.read(now), request, answer, &batch);
-        self.send(connection, frame);
+        (batch, is_complete)
     }
 
     fn entries_with_hash(&self, hash: u64) -> Vec<EntryId> {
@@ -151,4 +263,8 @@ impl Node {
             .find(|(_, connection)| connection.peer_boot_id == Some(peer) && connection.is_writable())
             .map(|(id, _)| *id)
     }
+}
+
+fn possible_owners(peers: &BTreeMap<u64, Peer>) -> impl Iterator<Item = u64> {
+    peers.iter().filter(|(_, peer)| peer.protocol_version >= OWNERS_MIN_VERSION).map(|(id, _)| *id)
 }

@@ -17,6 +17,7 @@ const START_WALL_MILLIS: u64 = 1_800_000_000_000;
 const HELLO_FRAME_KIND: u8 = 1;
 /// The frame kind that starts an anti-entropy round.
 const START_ROUND_FRAME_KIND: u8 = 2;
+const TURN_FRAME_KINDS: [u8; 3] = [13, 14, 18];
 
 /// 10.0.0.0. A host's address is this plus its index.
 const BASE_ADDRESS: u32 = 0x0a00_0000;
@@ -68,6 +69,7 @@ pub(crate) struct Network {
     pub(crate) dropped_frame_kind: Option<u8>,
     pub(crate) sent_bytes: u64,
     pub(crate) sent_frames: u64,
+    pub(crate) sent_turn_frames: u64,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -229,6 +231,7 @@ impl World {
         self.hosts[from].node.iter_mut().for_each(|node| node.set_unsent_bytes(now, connection, 0));
         self.network.sent_bytes += bytes.len() as u64;
         self.network.sent_frames += 1;
+        self.network.sent_turn_frames += u64::from(TURN_FRAME_KINDS.contains(&bytes[4]));
         let endpoint = ConnectionId(connection.0 ^ 1);
         let Some(to) = self.host_by_endpoint[endpoint.0 as usize] else { return };
         let chance = |rng: &mut fastrand::Rng, permille| permille > 0 && rng.u32(..1000) < permille;

@@ -135,19 +135,44 @@ pub(crate) fn build_turn_request_frame(clock: Timestamp, request: &TurnRequest) 
             frame.put_u64_le(field);
         }
     }
+    if let Some(view) = request.view {
+        frame.put_u64_le(view);
+    }
     finish_frame(frame)
 }
 
 pub(crate) fn build_turn_reply_frame(
     clock: Timestamp,
     request: &TurnRequest,
-    answer: TurnAnswer,
+    answer: &TurnAnswer,
     entries: &EntryBatch,
 ) -> Vec<u8> {
     let mut frame = start_frame_with_id(kind::TURN_REPLY, clock, request.turn_age.as_millis() as u64);
     frame.put_u64_le(request.turn.0);
-    frame.push(answer as u8);
+    match answer {
+        TurnAnswer::Granted => frame.push(0),
+        TurnAnswer::Wait => frame.push(1),
+        TurnAnswer::MoreEntries => frame.push(2),
+        TurnAnswer::Recorded { rivals } => {
+            frame.push(3);
+            frame.put_varint(rivals.len() as u64);
+            rivals.iter().for_each(|peer| frame.put_u64_le(*peer));
+        }
+    }
     entries.write_with_ttls(&mut frame);
+    finish_frame(frame)
+}
+
+pub(crate) fn build_turn_release_frame(
+    clock: Timestamp,
+    turn: Timestamp,
+    writes: Option<&EntryBatch>,
+) -> Vec<u8> {
+    let mut frame = start_frame_with_id(kind::TURN_RELEASE, clock, turn.0);
+    frame.push(writes.is_some().into());
+    if let Some(writes) = writes {
+        writes.write_with_ttls(&mut frame);
+    }
     finish_frame(frame)
 }
 

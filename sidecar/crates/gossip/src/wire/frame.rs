@@ -7,7 +7,7 @@ use super::{
     bytes::{ByteReader, DecodeError, EncodeExt},
     entries::WireEntry,
     handover::ShareOffer,
-    turns::{TurnReply, TurnRequest},
+    turns::{TurnRelease, TurnReply, TurnRequest},
 };
 use crate::{
     clock::Timestamp,
@@ -17,7 +17,7 @@ use crate::{
 
 /// The oldest and newest protocol versions that this release supports. Peers use the newest one that they
 /// have in common.
-pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (1, 3);
+pub(crate) const SUPPORTED_VERSIONS: (u8, u8) = (1, 4);
 
 /// Maximum length of a group name. A namespace and a policy name take at most 317 bytes together.
 const MAX_GROUP_NAME_LEN: usize = 512;
@@ -132,6 +132,7 @@ pub(crate) enum Frame<'a> {
     },
     TurnRequest(TurnRequest),
     TurnReply(TurnReply<'a>),
+    TurnRelease(TurnRelease<'a>),
     ShareOffer(ShareOffer),
     /// Asks for share IDs, as the last request of an anti-entropy round.
     ShareClaim {
@@ -166,6 +167,7 @@ pub(super) mod kind {
     pub(in crate::wire) const SHARE_OFFER: u8 = 15;
     pub(in crate::wire) const SHARE_CLAIM: u8 = 16;
     pub(in crate::wire) const SHARE_GRANT: u8 = 17;
+    pub(in crate::wire) const TURN_RELEASE: u8 = 18;
 }
 
 impl<'a> Frame<'a> {
@@ -228,6 +230,7 @@ impl<'a> Frame<'a> {
             kind::PUSH_ACK => Self::PushAck { request_id },
             kind::TURN_REQUEST => Self::TurnRequest(TurnRequest::read(reader, request_id)?),
             kind::TURN_REPLY => Self::TurnReply(TurnReply::read(reader, request_id)?),
+            kind::TURN_RELEASE => Self::TurnRelease(TurnRelease::read(reader, Timestamp(request_id))?),
             kind::SHARE_OFFER => Self::ShareOffer(ShareOffer::read(reader, request_id)?),
             kind::SHARE_CLAIM => Self::ShareClaim {
                 request_id,

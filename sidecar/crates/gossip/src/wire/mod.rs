@@ -20,7 +20,7 @@ pub(crate) use self::{
     frame::{DigestQuery, DigestReply, Frame, Hello, LowWatermark, NodeInfo, SUPPORTED_VERSIONS},
     handover::{HANDOVER_MIN_VERSION, ShareOffer},
     stream::FrameReader,
-    turns::{TURNS_MIN_VERSION, TurnAnswer, TurnReply, TurnRequest},
+    turns::{OWNERS_MIN_VERSION, TURNS_MIN_VERSION, TurnAnswer, TurnRelease, TurnReply, TurnRequest},
 };
 
 /// Approximate size limit for the entries in one frame. A larger entry is sent on its own.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{
+    MAX_LIST_LEN,
     bytes::{ByteReader, DecodeError},
     entries::WireEntry,
 };
@@ -10,6 +11,9 @@ use crate::{clock::Timestamp, version::Version};
 
 /// The first protocol version whose nodes answer a [`TurnRequest`].
 pub(crate) const TURNS_MIN_VERSION: u8 = 2;
+
+/// The first protocol version whose nodes remember their grants, and can therefore own keys.
+pub(crate) const OWNERS_MIN_VERSION: u8 = 4;
 
 /// This many keys fit into one request.
 pub const MAX_TURN_KEYS: usize = 32_768;
@@ -22,6 +26,8 @@ pub(crate) struct TurnRequest {
     pub(crate) turn_age: Duration,
     /// The hash of each key, and the version that the requester has.
     pub(crate) keys: Vec<(u64, Version)>,
+    /// A checksum of the nodes that can own keys, from [`OWNERS_MIN_VERSION`] on. It promises a [`TurnRelease`].
+    pub(crate) view: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,13 +39,24 @@ pub(crate) struct TurnReply<'a> {
     pub(crate) entries: Vec<WireEntry<'a>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TurnAnswer {
-    Granted = 0,
-    /// The peer has an earlier turn, and answers again after it.
-    Wait = 1,
+    Granted,
+    /// Grants a request that has a view. The requester also needs the grants of `rivals`.
+    Recorded {
+        rivals: Vec<u64>,
+    },
+    /// The peer knows of an earlier turn, and answers again after it.
+    Wait,
     /// Not all entries fit into the reply, so the requester must ask again.
-    MoreEntries = 2,
+    MoreEntries,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TurnRelease<'a> {
+    pub(crate) turn: Timestamp,
+    /// The entries that the turn wrote, or `None` if there was no room for them.
+    pub(crate) writes: Option<Vec<WireEntry<'a>>>,
 }
 
 impl TurnRequest {
@@ -53,16 +70,36 @@ impl TurnRequest {
                 Version { timestamp, boot_id: reader.read_u64()?, content_hash: reader.read_u64()? },
             ))
         });
-        Ok(Self { turn, turn_age: Duration::from_millis(age_millis), keys: keys.collect::<Result<_, _>>()? })
+        let keys = keys.collect::<Result<_, _>>()?;
+        Ok(Self { turn, turn_age: Duration::from_millis(age_millis), keys, view: reader.read_u64().ok() })
+    }
+
+    pub(crate) fn key_hashes(&self) -> impl Iterator<Item = u64> {
+        self.keys.iter().map(|(hash, _)| *hash)
     }
 }
 
 impl<'a> TurnReply<'a> {
     pub(super) fn read(reader: &mut ByteReader<'a>, age_millis: u64) -> Result<Self, DecodeError> {
         let turn = Timestamp(reader.read_u64()?);
-        let answers = [TurnAnswer::Granted, TurnAnswer::Wait, TurnAnswer::MoreEntries];
-        let answer = *answers.get(usize::from(reader.read_u8()?)).ok_or(DecodeError)?;
+        let answer = match reader.read_u8()? {
+            0 => TurnAnswer::Granted,
+            1 => TurnAnswer::Wait,
+            2 => TurnAnswer::MoreEntries,
+            3 => {
+                let rivals = (0..reader.read_len(MAX_LIST_LEN)?).map(|_| reader.read_u64());
+                TurnAnswer::Recorded { rivals: rivals.collect::<Result<_, _>>()? }
+            }
+            _ => return Err(DecodeError),
+        };
         let entries = WireEntry::read_all_with_ttls(reader)?;
         Ok(Self { turn, turn_age: Duration::from_millis(age_millis), answer, entries })
+    }
+}
+
+impl<'a> TurnRelease<'a> {
+    pub(super) fn read(reader: &mut ByteReader<'a>, turn: Timestamp) -> Result<Self, DecodeError> {
+        let has_writes = reader.read_u8()? != 0;
+        Ok(Self { turn, writes: has_writes.then(|| WireEntry::read_all_with_ttls(reader)).transpose()? })
     }
 }

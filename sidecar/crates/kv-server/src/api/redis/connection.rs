@@ -138,8 +138,12 @@ impl Connection<'_> {
         let started_at = Instant::now();
         let max_output = self.session.replies.output.bytes.len() + MAX_BATCH_BYTES;
         loop {
-            let turn =
-                TurnGuard::acquire(&api.local_store, &mem::take(&mut self.session.contested_keys)).await;
+            let turn = TurnGuard::acquire(
+                &api.local_store,
+                &mem::take(&mut self.session.contested_keys),
+                self.session.collects_increments,
+            )
+            .await;
             self.session.turn = if turn.is_some() { TurnState::Granted } else { TurnState::TimedOut };
             let next = self.process();
             if next != Next::Turn

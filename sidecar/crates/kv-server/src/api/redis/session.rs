@@ -28,6 +28,8 @@ pub(super) struct Session {
     pub(super) is_sync_overdue: bool,
     /// The keys for which the next command waits for a turn.
     pub(super) contested_keys: Vec<Vec<u8>>,
+    /// Whether that turn fetches every pod's increments. Scripts do not, because theirs pass through the owner.
+    pub(super) collects_increments: bool,
     pub(super) turn: TurnState,
     transaction: Option<Transaction>,
 }
@@ -124,7 +126,10 @@ impl Session {
             self.find_contested_keys(store.node, command, arguments);
             match self.contested_keys.len() {
                 0 => {}
-                1..=MAX_TURN_KEYS => return Ok(()),
+                1..=MAX_TURN_KEYS => {
+                    self.collects_increments = !matches!(command.name, "eval" | "evalsha");
+                    return Ok(());
+                }
                 _ => return Err(self.abandon_command(Error::TOO_MANY_CONTESTED_KEYS)),
             }
         } else if turn == TurnState::TimedOut {
