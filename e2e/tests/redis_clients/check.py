@@ -1,6 +1,7 @@
 """Tests the store with Redis clients: check.py SIDECAR TEST...
 
-`upgrade` needs an earlier release in OLD_SIDECAR. KV_SEED repeats the first sequence of `comparison`.
+`upgrade` needs an earlier release in OLD_SIDECAR, and `rollout` one that has the Redis port.
+KV_SEED repeats the first sequence of `comparison`.
 """
 
 import json
@@ -88,8 +89,13 @@ def races(stack: ExitStack, sidecar: str) -> None:
     replaced = stores[0]
     replacement = pool.submit(replace, replaced)
     for key in range(10_000):
-        if key % 1000 == 999:
+        if key % 1000 == 499:
+            # The stores need a few rounds to agree on the owners, which the next replacement then changes.
             replacement.result()
+            for store in stores * 3:
+                claim(store, 0)
+            time.sleep(3)
+        if key % 1000 == 999:
             replaced = stores[key // 1000 % 3]
             replacement = pool.submit(replace, replaced)
         running = [store for store in stores if replacement.done() or store is not replaced]
@@ -174,7 +180,43 @@ def upgrade(stack: ExitStack, sidecar: str) -> None:
     assert last.client.incr("count") == 701 and last.client.ttl("count") > 3000
 
 
-TESTS = {test.__name__: test for test in (comparison, libraries, races, recipes, stalled_peer, upgrade)}
+def rollout(stack: ExitStack, sidecar: str) -> None:
+    """Replaces stores that serve Redis clients, and uses both releases at each step."""
+    old_sidecar = os.environ["OLD_SIDECAR"]
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+    stores = prepare_group(stack, 3)
+    for store in stores:
+        store.flags.append(f"--snapshot={tempfile.mkdtemp(dir=directory)}")
+        store.start(old_sidecar)
+    for store in stores:
+        wait_until(store.client.scan)
+    stores[0].client.set("kept", "old", ex=3600)
+    address = f"--address=127.0.0.1:{stores[0].http_port}"
+    (directory / "export").write_text(output(old_sidecar, "kv", "export", address))
+    pool = stack.enter_context(ThreadPoolExecutor(3))
+
+    for count, upgraded in enumerate(stores, 1):
+        upgraded.stop()
+        upgraded.start(sidecar)
+        wait_until(upgraded.client.scan)
+        upgraded.client.hset(b"hash\xff", str(count), "1")
+        for writer in stores:
+            writer.client.incr("count")
+            assert writer.client.set("session", count, nx=True, ex=3600)
+            assert all(store.has("session", b"%d" % count) for store in stores)
+            writer.client.delete("session")
+        for key in range(300):
+            claims = [pool.submit(store.client.setnx, f"{count}/{key}", 1) for store in stores[:count]]
+            assert sum(bool(claim.result()) for claim in claims) == 1, key
+        for store in stores:
+            wait_until(store.has, "count", b"%d" % (3 * count))
+    assert all(store.client.hlen(b"hash\xff") == 3 and store.has("kept", b"old") for store in stores)
+    stores[0].client.delete("kept")
+    output(sidecar, "kv", "import", address, directory / "export")
+    assert stores[0].client.ttl("kept") > 3000
+
+
+TESTS = {test.__name__: test for test in (comparison, libraries, races, recipes, rollout, stalled_peer, upgrade)}
 for test_name in sys.argv[2:]:
     with ExitStack() as servers:
         TESTS[test_name](servers, sys.argv[1])

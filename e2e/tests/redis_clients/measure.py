@@ -1,8 +1,10 @@
-"""Measures a release build through its Redis port: measure.py SIDECAR cpu|latency|churn..."""
+"""Measures a release build through its Redis port: measure.py SIDECAR cpu|latency|conditional|churn..."""
 
+import csv
 import re
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
@@ -37,6 +39,36 @@ def latency(stack: ExitStack, sidecar: str) -> None:
         print(benchmark(store, "-t set -c 1 -n 3000 -r 10000 -d 100"))
 
 
+def sent_segments(servers: Sequence[Server]) -> int:
+    """Counts the TCP segments with data on the servers' open connections. Each frame to a peer is one."""
+    sockets = output("ss", "--tcp", "--info", "--processes", "--numeric", "--oneline")
+    pids = "|".join(str(server.process.pid) for server in servers)
+    return sum(map(int, re.findall(rf"pid=(?:{pids}),.* data_segs_out:(\d+)", sockets)))
+
+
+def conditional(stack: ExitStack, sidecar: str) -> None:
+    """Measures conditional commands among 12 stores. Messages and CPU are for all stores, with replication."""
+    stores = start_group(stack, sidecar, 12)
+    for store in stores * 3:
+        store.client.set("taken", 1, nx=True)
+    # A store asks only the owners once it has synced with each peer.
+    time.sleep(15)
+    count = 1000
+    commands = {
+        "SET XX that fails": "SET missing:__rand_int__ 1 XX",
+        "SET NX that wins": "SET lock:__rand_int__ 1 NX",
+        "script that increments": "EVAL return(redis.call('incr',KEYS[1])) 1 rate:__rand_int__",
+    }
+    for name, command in commands.items():
+        segments = sent_segments(stores)
+        before = sum(map(cpu_microseconds, stores))
+        (result,) = csv.DictReader(benchmark(stores[0], f"-c 1 -n {count} -r 100000000 {command}").splitlines())
+        cost = (sum(map(cpu_microseconds, stores)) - before) / count
+        messages = (sent_segments(stores) - segments) / count
+        latencies = f"p50 {result['p50_latency_ms']} ms, p99 {result['p99_latency_ms']} ms"
+        print(f"{name}: {latencies}, {messages:.1f} messages, {cost:.0f} µs of CPU")
+
+
 def churn(stack: ExitStack, sidecar: str) -> None:
     """Writes 2,000 new keys a second with a 10 s TTL, for ten minutes."""
     stores = start_group(stack, sidecar, 3)
@@ -57,4 +89,6 @@ def churn(stack: ExitStack, sidecar: str) -> None:
 
 for measurement in sys.argv[2:]:
     with ExitStack() as processes:
-        {"cpu": cpu, "latency": latency, "churn": churn}[measurement](processes, sys.argv[1])
+        {"cpu": cpu, "latency": latency, "conditional": conditional, "churn": churn}[measurement](
+            processes, sys.argv[1]
+        )
