@@ -198,9 +198,11 @@ test-s3-reads: ## Compare 100,000 generated reads through the cache with direct 
 	e2e/s3-reads/run compare --reads 100000 --sidecar $(dir $(DEBUG))release/sidecar
 
 .PHONY: test-s3-sdks
-test-s3-sdks: build ## Read through the cache with the AWS SDKs for Java, Go and Python, smart_open and Iceberg, from an imitation of AWS and from SeaweedFS (not in `test-all`)
+test-s3-sdks: build ## Run the AWS SDKs and other S3 clients directly and through the sidecar, on an imitation of AWS, MinIO and SeaweedFS (not in `test-all`)
 	CGO_ENABLED=0 GOWORK=off go -C e2e/s3-reads/sdks/go vet -trimpath .
 	e2e/s3-reads/sdks/run $(DEBUG)/sidecar
+	e2e/s3-reads/sdks/run compare $(DEBUG)/sidecar
+	e2e/s3-reads/sdks/run libraries $(DEBUG)/sidecar
 
 .PHONY: test-brokers
 test-brokers: build ## Run Kafka, MongoDB and RabbitMQ clients through the sidecar against real servers (not in `test-all`; downloads 700 MB once)
@@ -250,6 +252,10 @@ test-e2e: test-images ## Run the scenario, disruption and uninstall tests on a r
 .PHONY: test-demo
 test-demo: build ## Run the demo as an unprivileged user with KUBECONFIG and a registry on loopback (not in `test-all`; needs root)
 	e2e/demo-test $(DEBUG)
+
+.PHONY: test-dockerfile
+test-dockerfile: ## Run the Dockerfile's stages with Buildah, and the demo with stand-ins for macOS, Docker and kind (not in `test-all`; needs root)
+	e2e/dockerfile/test
 
 .PHONY: test-ipv6
 test-ipv6: test-images ## Run the main scenarios on an IPv6-only cluster (not in `test-all`)
@@ -405,9 +411,10 @@ bench-kv: ## Benchmark the key-value store: compared with Valkey and Redis, and 
 	e2e/bench/run kv
 
 .PHONY: bench-redis
-bench-redis: ## Benchmark the store's Redis port: CPU next to Valkey, acknowledged writes, and ten minutes of expiring keys
+bench-redis: ## Benchmark the store's Redis port: CPU next to Valkey, acknowledged writes, conditional commands, and ten minutes of expiring keys
+	hack/install-packages iproute2:ss
 	$(CARGO) build --release --workspace --no-default-features --bin sidecar
-	$(REDIS_PYTHON) e2e/tests/redis_clients/measure.py $(dir $(DEBUG))release/sidecar cpu latency churn
+	$(REDIS_PYTHON) e2e/tests/redis_clients/measure.py $(dir $(DEBUG))release/sidecar cpu latency conditional churn
 
 .PHONY: bench-cache
 bench-cache: ## Benchmark the S3 cache on disk and in a bucket, next to nginx and direct access
