@@ -5,6 +5,7 @@ REPO=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 TARGET_DIR=${CARGO_TARGET_DIR:-$REPO/target}
 DIST=${DIST:-$TARGET_DIR/dist}
 VERSION=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$REPO/Cargo.toml")
+CHARTS="sidecar-operator sidecar-cache"
 ALL_PLATFORMS="linux-amd64 linux-arm64 darwin-amd64 darwin-arm64 windows-amd64"
 
 rust_target() {
@@ -25,14 +26,16 @@ exe_suffix() { [[ $1 != windows-* ]] || echo .exe; }
 
 image_name() { if [[ $1 == operator ]]; then echo sidecar-operator; else echo "$1"; fi; }
 
-# Fails unless the workspace, the chart and RELEASE_TAG, if it is set, have the same version.
+# Fails unless the workspace, the charts and RELEASE_TAG, if it is set, have the same version.
 check_version() {
-  local field
+  local chart field
   [[ ${RELEASE_TAG:-v$VERSION} == "v$VERSION" ]] ||
     die "the tag $RELEASE_TAG does not match version $VERSION in Cargo.toml; change the version or tag v$VERSION"
-  for field in version appVersion; do
-    grep -qFx "$field: $VERSION" "$REPO/charts/sidecar-operator/Chart.yaml" ||
-      die "$field in Chart.yaml does not match version $VERSION in Cargo.toml; change one of them"
+  for chart in $CHARTS; do
+    for field in version appVersion; do
+      grep -qFx "$field: $VERSION" "$REPO/charts/$chart/Chart.yaml" ||
+        die "$field in charts/$chart/Chart.yaml does not match version $VERSION in Cargo.toml; change one of them"
+    done
   done
 }
 
