@@ -1,8 +1,8 @@
 //! MinIO with sample texts, and a word count job started by `spark-submit`.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use e2e::Namespace;
-use k8s_openapi::api::batch::v1;
+use k8s_openapi::api::{batch::v1, core::v1::Pod};
 use serde_json::json;
 use testkit::{eventually, manifests::with_injection_enabled};
 
@@ -95,6 +95,16 @@ pub(crate) async fn prepare_namespace(ns: &Namespace) -> Result<()> {
     let rbac = include_str!("../../../deploy/examples/spark.yaml")
         .replace("namespace: analytics", &format!("namespace: {}", ns.name));
     ns.kubectl(&["apply", "-f", "-"], &rbac).await?.require_success().map(drop)
+}
+
+pub(crate) async fn wait_for_success(ns: &Namespace, pod: &str) -> Result<()> {
+    let phase = eventually(2 * crate::JOB_TIMEOUT, &format!("pod {pod} exits"), async || {
+        let phase = ns.api::<Pod>().get(pod).await?.status.and_then(|status| status.phase);
+        Ok(phase.filter(|phase| phase == "Succeeded" || phase == "Failed"))
+    })
+    .await?;
+    ensure!(phase == "Succeeded", "pod {pod} failed");
+    Ok(())
 }
 
 /// Waits until every MinIO server has a write quorum. Their pods are ready before that.

@@ -9,13 +9,10 @@ use anyhow::{Context, Result, bail, ensure};
 use crds::names::SIDECAR_CONTAINER;
 use e2e::{Namespace, with_exclusive_cluster};
 use futures::future::try_join_all;
-use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
-use testkit::eventually;
 
 use crate::{
-    JOB_TIMEOUT,
-    job::{PASSWORD, POLICY_EXAMPLE, USER, prepare_namespace},
+    job::{PASSWORD, POLICY_EXAMPLE, USER, prepare_namespace, wait_for_success},
     spark_operator::{ROLES, SparkApplication, with_spark_operator},
 };
 
@@ -107,7 +104,7 @@ async fn write_table(ns: &Namespace) -> Result<f64> {
     let spec = json!({"restartPolicy": "Never", "containers": [container]});
     ns.apply(&[json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "writer"}, "spec": spec})])
         .await?;
-    wait_for_exit(ns, "writer").await?;
+    wait_for_success(ns, "writer").await?;
     let log = ns.logs("writer", "writer").await?;
     Ok(lines_after(&log, "SIZE ").next().context("the table was not written")?.parse()?)
 }
@@ -146,7 +143,7 @@ async fn run_queries(ns: &Namespace, name: &str, cache: Option<&Value>) -> Resul
     application.submit().await?;
     // Polling the pod takes less CPU from the job than polling the application with kubectl.
     let driver = format!("{name}-driver");
-    wait_for_exit(ns, &driver).await?;
+    wait_for_success(ns, &driver).await?;
     application.wait_for_completion().await?;
     ns.logs(&driver, "spark-kubernetes-driver").await
 }
@@ -158,14 +155,6 @@ async fn start_members(ns: &Namespace) -> Result<()> {
         .replace("storage/", &format!("{}/", ns.name));
     ns.kubectl(&["apply", "-f", "-"], &example).await?.require_success()?;
     try_join_all(MEMBERS.map(|member| ns.wait_for_pod_ready(member))).await.map(drop)
-}
-
-async fn wait_for_exit(ns: &Namespace, pod: &str) -> Result<()> {
-    eventually(2 * JOB_TIMEOUT, &format!("pod {pod} exits"), async || {
-        let phase = ns.api::<Pod>().get(pod).await?.status.and_then(|status| status.phase);
-        Ok(matches!(phase.as_deref(), Some("Succeeded" | "Failed")).then_some(()))
-    })
-    .await
 }
 
 fn print_passes(name: &str, log: &str, table_bytes: f64) -> Result<()> {

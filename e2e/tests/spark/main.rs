@@ -6,7 +6,9 @@ mod aws_recipe;
 mod job;
 mod keys;
 mod long;
+mod members;
 mod spark_operator;
+mod tables;
 
 use std::time::Duration;
 

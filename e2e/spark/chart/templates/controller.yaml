@@ -16,6 +16,8 @@ spec:
         - controller
         - start
         - --namespaces={{ .Values.jobNamespace }}
+        # Each spark-submit runs for only a few seconds.
+        env: [{name: JAVA_TOOL_OPTIONS, value: "-XX:TieredStopAtLevel=1"}]
         readinessProbe:
           httpGet: {path: /readyz, port: 8081}
           periodSeconds: 2
