@@ -9,7 +9,7 @@ use std::{
 };
 
 use crds::{mesh::kernel::SocketPriority, units::Address};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use super::{
     AsyncTcpStream, HopChain, Keepalive,
@@ -61,6 +61,8 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
     limit_initial_receive_buffer(&socket, buffer_size);
     if options.delays_ack {
         socket.set_tcp_quickack(false)?;
+        // A canceled attempt must not end with a FIN, which the server would accept as an empty connection.
+        socket.set_linger(Some(Duration::ZERO))?;
     }
     let destination = match options.as_caller {
         Some(caller) => {
@@ -86,6 +88,9 @@ async fn connect_once(ip: SocketAddr, options: TcpOptions<'_>) -> io::Result<Asy
         }
     };
     let connected = AsyncTcpStream::finish_connect(socket).await?;
+    if options.delays_ack {
+        SockRef::from(&connected).set_linger(None)?;
+    }
     connected.start_with_receive_buffer(buffer_size);
     if let Some(registration) = registration {
         registration.keep_registered();
@@ -105,5 +110,37 @@ fn cached_source_address_for(target: SocketAddr) -> Option<IpAddr> {
     match LATEST.get() {
         Some((cached, source, at)) if cached == target && at.elapsed() < ROUTE_CACHE_LIFETIME => Some(source),
         _ => source_address_for(target).inspect(|source| LATEST.set(Some((target, *source, Instant::now())))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::Read,
+        net::TcpListener,
+        task::{Context, Waker},
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn canceled_attempt_is_not_an_empty_connection() {
+        for delays_ack in [false, true] {
+            let server = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = server.local_addr().unwrap();
+            let options = TcpOptions { delays_ack, ..TcpOptions::default() };
+            let canceled = Box::pin(connect_tcp(address, options))
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()));
+            assert!(canceled.is_pending());
+            let completed = connect_tcp(address, options).await.unwrap().local_addr().unwrap();
+            let first_orderly_close = loop {
+                let (mut stream, client) = server.accept().unwrap();
+                if stream.read(&mut [0]).is_ok() {
+                    break client;
+                }
+            };
+            assert_eq!(first_orderly_close == completed, delays_ack);
+        }
     }
 }
