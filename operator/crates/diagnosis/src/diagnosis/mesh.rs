@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crds::{
     diagnosis::{Code, Severity},
-    mesh::EdgeTransport,
+    mesh::{EdgeTransport, MeshCapture},
     pluralize,
 };
 
@@ -78,6 +78,10 @@ fn check_transport(survey: &MeshSurvey, edge: &MeshEdge, callee: &Peer) -> Optio
     let mut callees = ends.clone().filter(|pod| edge.to.contains(&pod.workload));
     let may_be_probe =
         edge.from.namespace.is_empty() && callees.any(|pod| pod.probed_ports.contains(&edge.port));
+    let mut callers =
+        ends.clone().filter(|pod| pod.workload == edge.from && edge.from_pods.contains(&pod.name));
+    let is_caller_meshed =
+        callers.clone().count() > 0 && callers.all(|pod| pod.mesh.capture == Some(MeshCapture::Transparent));
     let (cause, fix) = match edge.transport {
         Tls | NoBackend => return None,
         _ if counters.is_encrypted() && edge.fails_in_strict != Some(true) => return None,
@@ -96,6 +100,10 @@ fn check_transport(survey: &MeshSurvey, edge: &MeshEdge, callee: &Peer) -> Optio
         Plaintext | Rejected if may_be_probe => (
             "The caller is not a pod, and may be the kubelet, which probes that port directly.",
             "Remove the annotation `sidecar.io/rewrite-probes` and restart the pods, or list the port in `mesh.open`.",
+        ),
+        Plaintext | Rejected if is_caller_meshed => (
+            "The caller is meshed, but opened no tunnel.",
+            "If this continues once the pods have started, see what the caller skips with `kubectl sidecar explain`.",
         ),
         Plaintext | Rejected => (
             "The caller has no meshed sidecar, and so no identity.",

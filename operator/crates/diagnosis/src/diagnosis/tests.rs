@@ -207,6 +207,17 @@ fn rejected_plaintext_is_error() {
 }
 
 #[test]
+fn only_unmeshed_caller_is_told_to_get_sidecar() {
+    for capture in ["", "HostsFile", "Transparent"] {
+        let mut survey = MeshSurvey::default();
+        survey.add_pod(pod("cart", 1, "Transparent"), Some(&[anonymous("10.0.0.2", 8080, "Rejected")]));
+        survey.add_pod(pod("web", 2, capture), None);
+        let problem = only(&survey, &ClusterObjects::default(), Code::PlaintextRejected, Severity::Error);
+        assert_eq!(problem.fix.contains("a sidecar"), capture != "Transparent", "{}", problem.fix);
+    }
+}
+
+#[test]
 fn kubelet_is_not_told_to_get_sidecar() {
     let mut survey = MeshSurvey::default();
     survey.add_pod(pod("cart", 1, "Transparent"), Some(&[anonymous("10.0.0.254", 8081, "Rejected")]));
