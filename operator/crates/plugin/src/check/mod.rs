@@ -380,7 +380,7 @@ async fn check_captured_names(client: &Client, namespace: &str) -> Vec<Finding> 
     let has_no_effect = |why| Finding::note(format!("capture: Redirect has no effect: {why}"));
     findings.extend(redirect_error.map(has_no_effect));
     match captured_names::fetch_bypassed_hostnames(client, namespace).await {
-        Ok(bypassed) => findings.extend(bypassed.into_iter().map(|text| Finding::note(text))),
+        Ok(bypassed) => findings.extend(bypassed.into_iter().map(Finding::note)),
         Err(error) => findings.push(Finding::unknown("names that bypass the sidecar", &error)),
     }
     findings

@@ -49,7 +49,7 @@ impl FileCheck<'_> {
         let files = policies::load_files(self.files)?;
         let previous = policies::load_files(self.previous)?;
         let errors = files.errors.iter().map(ToString::to_string).chain(files.misspelled_kinds());
-        let mut findings: Vec<Finding> = errors.map(|error| Finding::error(error)).collect();
+        let mut findings: Vec<Finding> = errors.map(Finding::error).collect();
         let has_invalid_policy = !findings.is_empty();
         let unreadable = previous.errors.iter().map(|error| format!("not compared with {error}"));
         findings.extend(unreadable.map(|text| Finding::new(Severity::Warning, text)));
@@ -184,7 +184,7 @@ async fn describe_policy(
     if problems.iter().all(|problem| problem.severity != Severity::Error) {
         findings.push(Finding::ok(format!("{title} is valid")));
         let selector = describe_unmatched_selector(policy, &owner, &files.documents, client).await;
-        problems.extend(selector.map(|text| Finding::note(text)));
+        problems.extend(selector.map(Finding::note));
     }
     findings.extend(problems.iter().map(|problem| problem.prefixed(&format!("{title}: "))));
     findings

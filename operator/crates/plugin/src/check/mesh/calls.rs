@@ -126,7 +126,7 @@ fn summarize(mut findings: Vec<Finding>, pods: &[&SurveyedPod]) -> Vec<Finding> 
         }),
         describe_sampling(pods),
     ];
-    findings.extend(notes.into_iter().flatten().map(|text| Finding::note(text)));
+    findings.extend(notes.into_iter().flatten().map(Finding::note));
     findings
 }
 

@@ -21,7 +21,7 @@ pub(super) fn check_coverage(survey: &MeshSurvey, namespace: &str, pods: &[&Surv
         .map(|(text, _)| text)
         .chain(describe_lost_address(pods))
         .chain(describe_unknown_zone(survey, namespace, pods));
-    let notes = notes.map(|text| Finding::note(text));
+    let notes = notes.map(Finding::note);
     notes.chain(check_networks(survey, namespace, pods)).chain(check_unrestricted_accounts(pods)).collect()
 }
 

@@ -48,7 +48,7 @@ async fn check_namespace(
     let checked: Vec<_> = pods.iter().map(|pod| CheckedPod::with_bypassed_names(pod)).collect();
     let notes =
         describe_bypasses(&Vec::from_iter(&checked)).into_iter().chain(calls::describe_sampling(pods));
-    let mut findings: Vec<_> = notes.map(|text| Finding::note(text)).collect();
+    let mut findings: Vec<_> = notes.map(Finding::note).collect();
     // An ingress controller that Strict mode already rejects is among the calls.
     findings.extend(exposure::check_exposed_ports(survey, pods, &[]));
     findings.extend(coverage::check_coverage(survey, namespace, pods));
