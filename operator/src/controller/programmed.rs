@@ -39,7 +39,7 @@ pub(super) fn programmed_condition(
     if let Some((pod, reason)) = rejected.first() {
         let message = format!(
             "{} of {sidecar_count} sidecars rejected the configuration and kept the previous one; pod {pod}: \
-             {reason}. Fix the policy or the pod; `operator status` lists all of them",
+             {reason}. Fix the policy or the pod; `kubectl sidecar status` lists all of them",
             rejected.len()
         );
         return ConditionUpdate::new(ConditionStatus::False, "Refused", message);

@@ -101,7 +101,10 @@ fn read_required_key_pair(settings: &AwsKeyFiles) -> Result<InlineCacheKeys, Pro
         let mut display_paths: Vec<_> = paths.iter().map(|path| watched_file::redact_path(path)).collect();
         display_paths.dedup();
         let message = format!("{} cannot be read: no such file", display_paths.join(" and "));
-        Problem::new(message, "provide both accessKeyFile and secretKeyFile, or omit both")
+        Problem::new(
+            message,
+            "provide both key files; a pod needs a restart to mount a new credentialsSecret",
+        )
     };
     let AwsKeyFiles { access_key_file, secret_key_file } = settings;
     read_key_pair(access_key_file.as_deref(), secret_key_file.as_deref())?.ok_or_else(missing)
