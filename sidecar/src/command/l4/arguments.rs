@@ -23,7 +23,7 @@ pub(in crate::command) struct L4Args {
     #[arg(long)]
     pub(super) health_check_uds: bool,
 
-    /// What counts as one server among the addresses of ring_domain. Use `address` if a reverse DNS name
+    /// Key that groups the addresses of ring_domain into servers. Use `address` if a reverse DNS name
     /// belongs to a whole pool
     #[arg(long, value_enum, ignore_case = true, value_name = "KEY", default_value = "reverse-name")]
     pub(super) group_by: GroupBy,
